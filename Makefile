@@ -26,7 +26,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help deps test-deps demo test test-long check fix sim sim-build mutants jepsen failover differential bench
-.PHONY: fuzz pgo dist install-test image helm-test console console-test docs site
+.PHONY: demo-migrate migrations fuzz pgo dist install-test image helm-test console console-test docs site
 .PHONY: peers clientv3 kubernetes corruption model demo-restore demo-region archive regions examples semver reference
 
 PROFILE ?= dev
@@ -69,6 +69,11 @@ demo-restore: deps ## delete a prefix by mistake and bring it back; then lose th
 demo-region: deps ## switch to a second region and back; then lose a region, and list the writes that were lost
 	cargo build --profile $(PROFILE) $(programs)
 	@BIN=$(bins) KEEP=$(KEEP) deploy/demo-region.sh
+
+demo-migrate: ## move a running etcd to Holdfast, with a writer, a watcher and a lock
+	@.ci/deps --etcd
+	cargo build --profile $(PROFILE) $(programs)
+	@BIN=$(bins) KEEP=$(KEEP) deploy/demo-migrate.sh
 
 test: test-deps ## the tests to run before a commit; TEST=name runs only matching ones, also long ones
 	@.ci/test short $(TEST)
@@ -148,6 +153,10 @@ archive: deps ## test and measure the archive, on a directory and on SeaweedFS (
 regions: deps ## switch between two clusters under load, ROUNDS=50 times; needs Go, HAProxy and SeaweedFS
 	cargo build --profile $(PROFILE) $(programs)
 	BIN=$(bins) ROUNDS=$(ROUNDS) TEST=$(TEST) deploy/compat/regions.sh
+
+migrations: test-deps ## move from etcd 3.4 to 3.7 under load and kills, ROUNDS=30 times; TEST=measure times it; needs Go
+	cargo build --profile $(PROFILE) $(programs)
+	BIN=$(bins) deploy/compat/migrations.sh
 
 peers: ## build the newest etcd into target/peers, for comparisons; skipped without Go
 	@deploy/compat/peers.sh

@@ -55,6 +55,14 @@ fail() {
     exit 1
 }
 
+wait_until() { # <what> <command>...
+    local until=$((SECONDS + wait_max_s))
+    until "${@:2}" >/dev/null 2>&1; do
+        [ "$SECONDS" -lt "$until" ] || fail "no $1 after $wait_max_s s"
+        sleep 0.2
+    done
+}
+
 now_ms() { local now=$EPOCHREALTIME; echo $((${now/[.,]/} / 1000)); }
 
 # Whether a process listens on this loopback port.

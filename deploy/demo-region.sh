@@ -22,14 +22,6 @@ start_region() {
     done
 }
 
-wait_until() { # <what> <command>...
-    local until=$((SECONDS + wait_max_s))
-    until "${@:2}" >/dev/null 2>&1; do
-        [ "$SECONDS" -lt "$until" ] || fail "no $1 after $wait_max_s s"
-        sleep 0.2
-    done
-}
-
 prints() { [[ $(control "${@:2}") = *"$1"* ]]; } # <text> <region> <words>...
 has_value() { prints "$3" "$1" get "$2" --consistency s; } # <region> <key> <value>
 

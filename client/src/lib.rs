@@ -17,8 +17,9 @@
 //!
 //! A client that loses its connection during a write cannot know whether the write was executed. So every put,
 //! deletion, transaction, and grant or revocation of a lease carries an idempotency key, and the client repeats it
-//! until it knows: the cluster executes it once and returns the first response. etcd, and Holdfast below feature level
-//! 3, have no such keys. There the client never repeats a write that may have been executed.
+//! until it knows: the cluster executes it once and returns the first response. etcd has no such keys, nor has
+//! Holdfast below feature level 3 or before the cut-over of a migration. There the client never repeats a write that
+//! may have been executed.
 //!
 //! | result | the write | what to do |
 //! |---|---|---|

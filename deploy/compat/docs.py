@@ -29,9 +29,9 @@ GUIDES = ("docs/start/applications.md",)
 DEV_PORT, DEV_PORT_STEP = 2379, 10_000
 # install.sh runs the commands that need the package or systemd, and the tests of the archive those of restores.
 # Those that need containers are not run.
-RUN = re.compile(r"(target/debug/)?holdfast(ctl)? |(grp)?curl |df |deploy/dev-ca|etcdctl (put|get|watch|endpoint|make)")
+RUN = re.compile(r"(target/debug/)?holdfast(ctl)? |(grp)?curl |df |deploy/dev-ca|etcdctl (put|get|watch|endpoint)")
 # These are stopped after some seconds.
-ENDLESS = re.compile(r"holdfast (serve|dev)|curl -N|etcdctl (watch|make-mirror)|holdfastctl probe$")
+ENDLESS = re.compile(r"holdfast (serve|dev)|curl -N|etcdctl watch|holdfastctl probe$")
 # In place of an error.
 SKIPPED = object()
 TLS_OPTION = r" --(?:cacert|cert|key) (\S+)"
@@ -106,8 +106,6 @@ class Cluster:
         self.members = [self.start(number) for number in range(3)]
         # A new cluster takes writes a moment before its archive starts.
         self.output("until holdfastctl put app/key value && holdfastctl backup now; do sleep 0.5; done")
-        # docs/operate/kubernetes.md begins with a snapshot of etcd.
-        self.output(f"holdfastctl --endpoints={self.urls[0]} snapshot save kubernetes.db")
         time.sleep(2)
         self.written_at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         time.sleep(1)
@@ -176,8 +174,6 @@ class Cluster:
             r"^curl": "curl --silent --fail --noproxy '*'",
             r"http://<client address>|<one member>": self.urls[0],
             r"<client address>": self.urls[0].removeprefix("http://"),
-            # The cluster is its own source, so the copies go elsewhere.
-            r"--endpoints=<etcd> <holdfast>": f"--prefix app/ --dest-prefix copy/ {self.urls[1]}",
             r"(http://<new address>:2380|<url>)": free_url,
             r"verify /var/lib/holdfast/data": lambda: f"verify {self.stopped_copy()}",
             r"(?<=backup.db --data-dir )\S+": lambda: str(self.stopped_copy()),

@@ -5,16 +5,19 @@
 #               comparison, on etcd; a new cluster of three members for each test
 #   objects     two API servers write custom resources to three members, which are killed and restarted
 #   pods        a whole control plane runs a deployment on simulated nodes, while members are killed and restarted
-#   migration   the data of an API server is migrated from etcd to Holdfast and back
-#   split       an API server keeps events and leases in a second cluster
+#   migration   a control plane with three API servers moves from etcd while pods are created, then its pods move to a
+#               second cluster, and it goes back to etcd
+#   split       what --etcd-servers-overrides stores in a second cluster
 #
-#   HOLDFAST_BIN=target/debug/holdfast   the server
+#   HOLDFAST_BIN=target/debug/holdfast   the server; holdfastctl is beside it
 #   PEERS_DIR=target/peers               folder with etcd and etcdutl, built by `make peers`
 #   COMPAT_DIR=target/compat             folder for programs and logs; kept for the next run
+#   KUBERNETES_DIR=                      folder with the programs of Kubernetes, like the `bin` of conda-forge's
+#                                        kubernetes-server and kubernetes-client; default: build those of go/k8s/go.mod
 #   APISERVER=v0.38.0                    `storage`: version of k8s.io/apiserver, instead of that in go/k8s/go.mod; if it
 #                                        needs a newer Go, also set GOTOOLCHAIN=go1.27.3
 #   TESTS=TestWatch                      `storage`: only tests whose name matches this
-#   OBJECTS=50000                        `objects`: number of custom resources
+#   OBJECTS=50000                        `objects`, `migration`: number of custom resources
 #   PODS=900                             `pods`: size of the deployment
 set -euo pipefail
 
@@ -22,6 +25,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 holdfast=$(realpath -m "${HOLDFAST_BIN:-$root/target/debug/holdfast}")
 peers=$(realpath -m "${PEERS_DIR:-$root/target/peers}")
+kubernetes=${KUBERNETES_DIR:+$(realpath "$KUBERNETES_DIR")}
 mkdir -p "${COMPAT_DIR:-$root/target/compat}/kubernetes/bin"
 dir=$(realpath "${COMPAT_DIR:-$root/target/compat}/kubernetes")
 # Variables for other clusters must not apply here.
@@ -34,6 +38,7 @@ command -v go >/dev/null || { echo "SKIPPED: Go is not installed, but is needed 
 # Called etcd, Holdfast accepts etcd's flags.
 ln -sf "$holdfast" "$dir/bin/holdfast"
 ln -sf "$holdfast" "$dir/bin/etcd"
+ln -sf "$(dirname "$holdfast")/holdfastctl" "$dir/bin/holdfastctl"
 ln -sf "$peers/etcd" "$dir/bin/etcd-original"
 ln -sf "$peers/etcdutl" "$dir/bin/etcdutl"
 cd "$here/go/k8s"
@@ -126,11 +131,18 @@ storage() {
 # ---- a control plane ----
 
 build_control_plane() {
-    local release
+    local release programs=(kubectl kube-apiserver kube-controller-manager kube-scheduler)
+    go build -o "$dir/bin/" ./controlplane
+    if [ -n "$kubernetes" ]; then
+        ln -sf "${programs[@]/#/$kubernetes/}" "$dir/bin/"
+        "$dir/bin/kube-apiserver" --version
+        return
+    fi
+    find "$dir/bin" -name 'kube*' -type l -delete
     release=$(go list -m -f '{{.Version}}' k8s.io/kubernetes)
     echo "building Kubernetes $release ..."
     go build -ldflags "-w -X k8s.io/component-base/version.gitVersion=$release" -o "$dir/bin/" \
-        k8s.io/kubernetes/cmd/{kubectl,kube-apiserver,kube-controller-manager,kube-scheduler} ./controlplane
+        "${programs[@]/#/k8s.io/kubernetes/cmd/}"
 }
 
 control_plane() {
@@ -144,12 +156,12 @@ pods() { control_plane pods -count "${PODS:-900}"; }
 
 migration() {
     [ -x "$peers/etcdutl" ] || { echo "SKIPPED: migration: $peers/etcdutl not found; make peers"; return 0; }
-    control_plane migration
+    control_plane migration -count "${OBJECTS:-50000}"
 }
 
 split() {
     build_control_plane
-    PATH=$dir/bin:$(dirname "$holdfast"):$PATH "$here/split.sh"
+    PATH=$dir/bin:$PATH "$here/split.sh"
 }
 
 for part in "${parts[@]}"; do

@@ -1,19 +1,26 @@
 #!/usr/bin/env bash
-# Builds the newest etcd, etcdctl and etcdutl into target/peers. Without Go it prints the reason and succeeds: the
-# comparisons then use an etcd that is installed.
+# Builds the newest etcd, etcdctl and etcdutl into target/peers, or with an argument such as 3.5.37 that release into
+# target/peers/3.5. Without Go it prints the reason and succeeds: the comparisons then use an etcd that is installed.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
-mkdir -p "$here/../../target/peers"
-peers=$(realpath "$here/../../target/peers")
+release=${1:-}
+peers=$(realpath -m "$here/../../target/peers/${release%.*}")
+mkdir -p "$peers"
 
 skip() {
-    echo "SKIPPED: the newest etcd was not built: $*"
+    echo "SKIPPED: etcd ${release:+$release }was not built: $*"
     exit 0
 }
 
 command -v go >/dev/null || skip "Go is not installed (https://go.dev/dl)"
 cd "$here/go/etcd"
+if [ -n "$release" ]; then
+    # `go install` rejects these modules, because they have `replace` directives.
+    cd "$peers"
+    echo "module etcd" >go.mod
+    go get go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3@"v$release" 2>build.log || skip "$(tail -1 build.log)"
+fi
 for program in etcd=server etcdctl=etcdctl etcdutl=etcdutl; do
     go build -o "$peers/${program%=*}" "go.etcd.io/etcd/${program#*=}/v3" 2>"$peers/build.log" ||
         skip "$(tail -1 "$peers/build.log")"

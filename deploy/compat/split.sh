@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks docs/operate/scaling.md: an API server keeps events and leases in a second cluster.
+# Checks docs/operate/scaling.md: what --etcd-servers-overrides alone stores in a second cluster.
 # Takes holdfast, holdfastctl and kube-apiserver from PATH; `kubernetes.sh split` builds the last, and runs this.
 #
 #   PORT=4379   the first of five ports; each cluster also takes those 10000 and 20000 higher

@@ -488,6 +488,57 @@ tests:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastTwoPrimaries"}', value: 2 }]
+  - name: HoldfastMigrationLags
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'etcd_server_is_leader{job="holdfast", instance="n1"}', values: "1x99" }
+      - { series: 'holdfast_migration_phase{job="holdfast", instance="n1", phase="following"}', values: "1x99" }
+      - { series: 'holdfast_migration_lag_seconds{job="holdfast", instance="n1"}', values: "60x99" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="HoldfastMigrationLags"}', value: 1 }]
+  - name: HoldfastMigrationStalled
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'etcd_server_is_leader{job="holdfast", instance="n1"}', values: "1x99" }
+      - { series: 'holdfast_migration_stalled{job="holdfast", instance="n1"}', values: "1x99" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="HoldfastMigrationStalled"}', value: 1 }]
+  - name: HoldfastMigrationFailed
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'etcd_server_is_leader{job="holdfast", instance="n1"}', values: "1x99" }
+      - { series: 'holdfast_migration_phase{job="holdfast", instance="n1", phase="failed"}', values: "1x99" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="HoldfastMigrationFailed"}', value: 1 }]
+  - name: HoldfastCutoverStuck
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'etcd_server_is_leader{job="holdfast", instance="n1"}', values: "0x99" }
+      - { series: 'holdfast_migration_phase{job="holdfast", instance="n1", phase="cutting_over"}', values: "1x99" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="HoldfastCutoverStuck"}', value: 1 }]
+  - name: HoldfastMigrationUnfinished
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x400" }
+      - { series: 'etcd_server_is_leader{job="holdfast", instance="n1"}', values: "1x400" }
+      - { series: 'holdfast_migration_phase{job="holdfast", instance="n1", phase="moved"}', values: "1x400" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 380m
+        exp_samples: [{ labels: '{alertname="HoldfastMigrationUnfinished"}', value: 1 }]
   - name: HoldfastOverloaded
     interval: 1m
     input_series:

@@ -215,3 +215,23 @@ tests:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing", severity="page"})'
         eval_time: 11m
         exp_samples: [{ labels: '{alertname="HoldfastSecondaryStalled"}', value: 1 }]
+
+  - name: a migration is not reported, also not by a long copy, a member that is cut off, or the fence of a prefix
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x500" }
+      - { series: 'etcd_server_is_leader{job="holdfast", instance="n1"}', values: "1x500" }
+      - { series: 'holdfast_migration_phase{job="holdfast", instance="n1", phase="copying"}', values: "1x19 0x480" }
+      - { series: 'holdfast_migration_phase{job="holdfast", instance="n1", phase="following"}', values: "0x19 1x19 0x460" }
+      - { series: 'holdfast_migration_phase{job="holdfast", instance="n1", phase="cutting_over"}', values: "0x39 1 0x459" }
+      - { series: 'holdfast_migration_phase{job="holdfast", instance="n1", phase="moved"}', values: "0x40 1x59 0x399" }
+      - { series: 'holdfast_migration_phase{job="holdfast", instance="n1", phase="finished"}', values: "0x100 1x399" }
+      - { series: 'holdfast_migration_lag_seconds{job="holdfast", instance="n1"}', values: "0+60x19 2x19 0x460" }
+      - { series: 'holdfast_migration_stalled{job="holdfast", instance="n1"}', values: "0x29 1 0x469" }
+      - { series: 'holdfast_switches_off{job="holdfast", instance="n1", feature="prefix-writes"}', values: "1x500" }
+      - { series: 'holdfast_cluster{job="holdfast", instance="n2", cluster_id="a"}', values: "1x500" }
+      - { series: 'etcd_server_is_leader{job="holdfast", instance="n2"}', values: "0x500" }
+      - { series: 'holdfast_migration_phase{job="holdfast", instance="n2", phase="cutting_over"}', values: "0x39 1x460" }
+      - { series: 'holdfast_migration_stalled{job="holdfast", instance="n2"}', values: "0x39 1x460" }
+    promql_expr_test:
+      - { expr: 'count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[9h]))', eval_time: 8h, exp_samples: [] }

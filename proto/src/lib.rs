@@ -35,6 +35,7 @@ mod size;
 #[doc(hidden)]
 pub mod status_text;
 
+pub use migration::is_fence_id;
 pub use progress_line::ProgressLine;
 pub use restore_target::utc_text;
 pub use roles::cluster_text;

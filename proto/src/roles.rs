@@ -1,7 +1,7 @@
 //! What a [`ReplicationStatus`] means, for clients.
 
 use crate::v1::replication_status::Role;
-use crate::v1::{ReplicatedCluster, ReplicationStatus, TopologyResponse};
+use crate::v1::{MigrationPhase, ReplicatedCluster, ReplicationStatus, TopologyResponse};
 
 /// `east (1a2b3c)`. Clusters may have the same name.
 pub fn cluster_text(cluster: Option<&ReplicatedCluster>) -> String {
@@ -41,5 +41,15 @@ impl TopologyResponse {
     /// Whether the cluster is a primary. `availability` is only about its own log.
     pub fn is_from_primary(&self) -> bool {
         self.replication.as_ref().is_none_or(|replication| replication.role() == Role::Primary)
+    }
+
+    /// Whether a migration keeps the cluster from serving even serializable reads.
+    pub fn hides_keys(&self) -> bool {
+        matches!(self.migration_phase(), MigrationPhase::Copying | MigrationPhase::Aborted | MigrationPhase::Failed)
+    }
+
+    /// Whether a migration keeps it from serving writes and linearizable reads.
+    pub fn is_blocked_by_migration(&self) -> bool {
+        self.hides_keys() || self.is_migration_stalled && self.migration_phase().is_following()
     }
 }

@@ -125,6 +125,11 @@ impl Failure {
         Self::new(code, format!("{status}"))
     }
 
+    /// Keeps the exit code and the hints.
+    pub(crate) fn with_message(self, message: String) -> Self {
+        Self { message, ..self }
+    }
+
     pub(crate) fn message(&self) -> &str {
         &self.message
     }

@@ -25,8 +25,14 @@ impl Client {
     /// [`Error::Unavailable`] if it cannot be reached.
     pub async fn status(&self, endpoint: &str) -> Result<StatusResponse, Error> {
         let send = |channel, request| async move { MaintenanceClient::new(channel).status(request).await };
-        let route = Route { is_anonymous: true, ..Route::at(RequestKind::Read, endpoint) };
-        self.unary(route, StatusRequest {}, send).await
+        let route = Route::at(RequestKind::Read, endpoint);
+        // Holdfast needs no login, which would need a quorum. Newer versions of etcd need one.
+        match self.unary(Route { is_anonymous: true, ..route.clone() }, StatusRequest {}, send).await {
+            Err(Error::Rejected { .. }) if self.core.options.login.is_some() => {
+                self.unary(route, StatusRequest {}, send).await
+            }
+            anonymous => anonymous,
+        }
     }
 
     /// The hash of the keys at `revision` (0: now) on the member at `endpoint`. Members must have the same hash for the

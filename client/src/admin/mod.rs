@@ -5,7 +5,7 @@
 //! | observe a cluster | `diagnosis`, `topology`, `operations`, `scrub` |
 //! | change members or settings | `bootstrap`, `cluster`, `maintenance`, `upgrade`, `policy` |
 //! | save and restore data | `archive`, `snapshot`, `restore` |
-//! | switch to another cluster | `replication` |
+//! | switch to another cluster | `replication`, `migration` |
 //!
 //! Each module adds methods to [`Client`](crate::Client), and states whether they need Holdfast. Operations that stream
 //! their progress (`long_operation`) have a timeout for each message, and none for the whole. Users and roles are in
@@ -17,6 +17,7 @@ pub(crate) mod cluster;
 pub(crate) mod diagnosis;
 mod long_operation;
 mod maintenance;
+mod migration;
 mod operations;
 pub(crate) mod policy;
 pub(crate) mod replication;

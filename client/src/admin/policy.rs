@@ -54,6 +54,9 @@ pub enum Switch {
     ArchiveUploads,
     /// Reads, writes and new watches of a tenant. Its leases can still be renewed.
     Tenant(Tenant),
+    /// Writes to keys with this prefix, because another cluster has taken them over. The cut-over of a migration turns
+    /// it off.
+    PrefixWrites(Vec<u8>),
 }
 
 impl From<Switch> for v1::Switch {
@@ -64,6 +67,7 @@ impl From<Switch> for v1::Switch {
             Switch::AutoCompaction => (Feature::AutoCompaction, None),
             Switch::ArchiveUploads => (Feature::ArchiveUploads, None),
             Switch::Tenant(tenant) => (Feature::Tenant, Some(tenant.into())),
+            Switch::PrefixWrites(prefix) => (Feature::PrefixWrites, Some(Tenant::Prefix(prefix).into())),
         };
         Self { feature: feature.into(), tenant, ..Self::default() }
     }

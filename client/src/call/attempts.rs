@@ -51,7 +51,7 @@ pub(super) struct Call<'a, Q, S> {
     avoided: Option<Arc<Endpoint>>,
     backoff: Backoff,
     renewals: u32,
-    /// The cluster has rejected this write's automatic key for its feature level, or for lack of space.
+    /// The cluster has rejected this write's automatic key: for its feature level, a migration, or lack of space.
     is_key_unsupported: bool,
 }
 
@@ -202,7 +202,7 @@ where
         let connection = self.connect(slot).await?;
         // A write without a key gets here again only if it was not executed, so it can still get one.
         let wants_key = self.route.accepts_key && self.core.options.idempotency == Idempotency::Automatic;
-        if wants_key && self.key.is_none() && !self.is_key_unsupported {
+        if wants_key && self.key.is_none() && !self.is_key_unsupported && !self.core.keys.is_suspended() {
             let is_accepted = match self.core.accepts_keys(self.deadline).await {
                 Some(is_accepted) => is_accepted,
                 None => {
@@ -258,6 +258,7 @@ where
         let Some(key) = self.key.take() else { return false };
         if text.starts_with(KEYS_UNSUPPORTED) {
             self.core.discovery.forget();
+            self.core.keys.suspend();
         }
         self.is_key_unsupported |= !text.starts_with(OUTCOME_FORGOTTEN);
         if !text.starts_with(RECORDS_FULL) {
@@ -273,6 +274,10 @@ where
 
     /// Waits for the backoff and for the retry budget. False if the time runs out.
     async fn wait_for_retry(&mut self, failure: &Status) -> bool {
+        // No sign of overload, and it happens only once in a request.
+        if failure.message().starts_with(KEYS_UNSUPPORTED) {
+            return true;
+        }
         let (earliest, latest) = (rt::Instant::now() + retry::retry_after(failure), self.latest_start());
         if earliest >= latest {
             return false;

@@ -33,16 +33,21 @@ use crate::{Client, Error, rt};
 const SESSION_IDLE_MAX: Duration = Duration::from_secs(5 * 60);
 /// How long after its first attempt a write may be repeated.
 const REPEAT_TIME_MAX: Duration = Duration::from_secs(10 * 60);
+/// How long writes carry no automatic key after the cluster has rejected one. Each rejection costs a round trip.
+const SUSPENSION: Duration = Duration::from_secs(1);
 
-/// Start of the error text of a cluster below the feature level. The attempt was not executed.
-pub(crate) const KEYS_UNSUPPORTED: &str = "holdfast: idempotency keys need feature level";
+/// Start of the error text of a cluster that is below the feature level, or that follows the source of a migration. The
+/// attempt was not executed.
+pub(crate) const KEYS_UNSUPPORTED: &str = "holdfast: idempotency keys need ";
 /// Start of the error text for an unknown session or number. The attempt was not executed.
 pub(crate) const OUTCOME_FORGOTTEN: &str = "holdfast: outcome no longer known";
 /// Start of the error text of a cluster without space for another outcome. The attempt was not executed.
 pub(crate) const RECORDS_FULL: &str = "holdfast: too many idempotency records";
 
 pub(crate) fn keys_unsupported() -> Status {
-    Status::failed_precondition(format!("{KEYS_UNSUPPORTED} {IDEMPOTENCY_FEATURE_LEVEL}; the write was not sent"))
+    Status::failed_precondition(format!(
+        "{KEYS_UNSUPPORTED}feature level {IDEMPOTENCY_FEATURE_LEVEL}; the write was not sent"
+    ))
 }
 
 /// Whether writes carry idempotency keys by themselves.
@@ -105,6 +110,7 @@ impl CallerKey {
 #[derive(Default)]
 pub(crate) struct KeySource {
     current: Mutex<Option<Arc<Mutex<KeySession>>>>,
+    suspended_until: Mutex<Option<rt::Instant>>,
 }
 
 struct KeySession {
@@ -119,6 +125,14 @@ struct KeySession {
 }
 
 impl KeySource {
+    pub(crate) fn suspend(&self) {
+        *self.suspended_until.lock() = Some(rt::Instant::now() + SUSPENSION);
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.suspended_until.lock().is_some_and(|until| rt::Instant::now() < until)
+    }
+
     pub(crate) fn next_key(&self) -> WriteKey {
         let now = rt::Instant::now();
         let mut current = self.current.lock();

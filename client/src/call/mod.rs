@@ -106,6 +106,7 @@ answers!(
     v1::TrafficResponse,
     v1::InjectFaultResponse,
     v1::ReplicationStatus,
+    v1::MigrationStatus,
     v1::DescribeResponse,
 );
 

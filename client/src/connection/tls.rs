@@ -96,6 +96,14 @@ impl Tls {
         self.config().map(|_| ()).map_err(Error::InvalidArgument)
     }
 
+    /// The same settings for HTTP/1.1. Hidden, because Semantic Versioning does not cover the version of rustls.
+    #[doc(hidden)]
+    pub fn http_config(&self) -> Result<ClientConfig, Error> {
+        let mut config = Arc::unwrap_or_clone(self.config().map_err(Error::InvalidArgument)?);
+        config.alpn_protocols.clear();
+        Ok(config)
+    }
+
     /// The name that the certificate of the server at `host` must have.
     pub(crate) fn name_at(&self, host: &str) -> Result<ServerName<'static>, String> {
         let name = self.server_name.as_deref().unwrap_or(host).trim_start_matches('[').trim_end_matches(']');

@@ -103,6 +103,8 @@ pub(super) struct Role {
 
 pub(super) struct State {
     pub(super) role: Role,
+    /// It rejects keys, whatever its feature level.
+    pub(super) is_migrating: bool,
     pub(super) members: [Member; 3],
     pub(super) leader: Option<usize>,
     pub(super) without_leader: WithoutLeader,
@@ -134,6 +136,7 @@ impl Cluster {
         let member = |_| Member { link: Link::Up, latency: ms(4), level: Some(IDEMPOTENCY_FEATURE_LEVEL) };
         Self(Arc::new(Mutex::new(State {
             role: Role::default(),
+            is_migrating: false,
             members: NAMES.map(member),
             leader: Some(0),
             without_leader: WithoutLeader::Reject,
@@ -354,6 +357,9 @@ impl State {
         };
         if level < IDEMPOTENCY_FEATURE_LEVEL {
             return Err(Status::failed_precondition("holdfast: idempotency keys need feature level 3"));
+        }
+        if self.is_migrating {
+            return Err(Status::failed_precondition("holdfast: idempotency keys need the cut-over"));
         }
         let Some(unanswered) = arrival.header(IDEMPOTENCY_UNANSWERED) else { return Ok(Some(key)) };
         let (id, number) = key.split_once('/').expect("session and number");

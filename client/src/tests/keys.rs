@@ -278,6 +278,28 @@ async fn client_follows_the_feature_level_down_and_up() {
     assert_eq!(has_keys(), [true, true]);
 }
 
+/// The feature level does not show a migration, so only a rejection does.
+#[tokio::test(start_paused = true)]
+async fn writes_during_a_migration_are_rarely_rejected_and_get_keys_after_it() {
+    let (cluster, client) = established().await;
+    cluster.state().is_migrating = true;
+    let burst = futures::future::try_join_all((0..200).map(|_| client.put("k", "v").into_future()));
+    let (result, took) = timed(burst).await;
+    assert!(result.is_ok() && took < ms(100), "{took:?}: {result:?}");
+    cluster.take_arrivals();
+    for _ in 0..100 {
+        client.put("k", "v").await.expect("without a key");
+        rt::sleep(ms(20)).await;
+    }
+    let rejected = cluster.take_headers(IDEMPOTENCY_KEY).iter().flatten().count();
+    assert!((1..=3).contains(&rejected) && cluster.executions() == 300, "{rejected}");
+
+    cluster.state().is_migrating = false;
+    rt::sleep(secs(1)).await;
+    client.put("k", "v").await.expect("with a key");
+    assert_eq!(take_numbers(&cluster), [(1, 1)]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn caller_key_gives_the_first_response_to_another_client() {
     let cluster = Cluster::new();

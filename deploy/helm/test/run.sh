@@ -6,13 +6,13 @@
 #   BIN=target/debug   the folder of the programs
 #   KEEP=1             leave the cluster running until the next run; its kubectl and helm are in target/helm-test/bin
 #
-# Needs what kube-up.sh and ../../docker/build.sh need, and Go, helm, promtool, curl, and weed (SeaweedFS).
+# Needs what kube-up.sh and ../../docker/build.sh need, and Go, helm, promtool, etcd, curl, and weed (SeaweedFS).
 set -euo pipefail
 shopt -s inherit_errexit
 cd "$(dirname "$0")/../../.."
 
 readonly here=deploy/helm/test chart=deploy/helm/holdfast
-readonly all_steps=(render secure template region
+readonly all_steps=(render secure template region migrate
     install drill leader volume upgrade scale drain zone pods snapshot quorum restore)
 export BIN=${BIN:-target/debug} KUBE_DIR=$PWD/target/helm-test PATH=$PATH:$PWD/target/tools
 results=()
@@ -95,7 +95,7 @@ END
 
 start_cluster() {
     local program
-    for program in go helm promtool weed curl; do
+    for program in go helm promtool etcd weed curl; do
         command -v "$program" >/dev/null || fail "$program is not installed"
     done
     [ ! -e "$KUBE_DIR" ] || "$here/kube-down.sh"
@@ -131,7 +131,7 @@ finish() {
 for step; do [[ " ${all_steps[*]} " = *" $step "* ]] || fail "unknown step $step; there are: ${all_steps[*]}"; done
 start_cluster
 for step; do
-    [[ $step =~ ^(render|secure|template|region|install)$ ]] || helm status holdfast >/dev/null 2>&1 || step_install
+    [[ $step =~ ^(render|secure|template|region|migrate|install)$ ]] || helm status holdfast >/dev/null 2>&1 || step_install
     note "== $step"
     "step_$step"
 done

@@ -353,3 +353,34 @@ step_region() {
     write west east fourth
     helm uninstall east west --wait
 }
+
+# A release of its own moves in from an etcd with authentication, and is upgraded before the cut-over.
+step_migrate() {
+    local source=http://10.200.0.1:3379 password=of-etcd
+    local from=(--from "$source" --from-user "root:$password")
+    on_etcd() { kube-enter control "$(realpath "$BIN")/holdfastctl" --endpoints "$source" "$@"; }
+    on_new() { kubectl exec new-holdfast-0 -- holdfastctl "$@"; }
+
+    kube-enter control setsid --fork etcd --data-dir /var/lib/source --listen-peer-urls http://127.0.0.1:3380 \
+        --listen-client-urls "$source" --advertise-client-urls "$source" </dev/null >"$KUBE_DIR/log/etcd.log" 2>&1
+    eventually 60 on_etcd put key first
+    on_etcd user add "root:$password"
+    on_etcd auth enable
+
+    kubectl create secret generic etcd-root --from-literal "password=$password"
+    helm install new "$chart" --values "$here/values.yaml" "${wait[@]}" >/dev/null \
+        --set archive.url=s3://archive/new,auth.enabled=true,auth.existingSecret=etcd-root
+    on_new migrate check "${from[@]}"
+    on_new migrate start "${from[@]}"
+    prints '^first$' on_new get key
+    helm upgrade new "$chart" --reset-then-reuse-values --set-string podAnnotations.restarted=1 "${wait[@]}" >/dev/null
+    on_new put key second
+    prints '^second$' on_etcd --user "root:$password" get key
+
+    on_new migrate cutover
+    prints 'corrupt cluster' on_etcd --user "root:$password" put key lost
+    on_new migrate finish
+    prints '^second$' on_new get key
+    helm test new
+    helm uninstall new --wait
+}

@@ -204,7 +204,7 @@ impl Run {
     async fn run_final_checks(&mut self, injector: &mut FaultInjector, workload: &dyn Workload) {
         injector.heal().await;
         self.log("everything is healed");
-        let members = self.testbed.members();
+        let members = self.testbed.data_members();
         match self.wait_equal(injector, members.clone()).await {
             Ok(took) => self.log(format!("all are equal after {took:?}")),
             Err(what) => self.add_violation(Violation::of("convergence", what)),

@@ -56,6 +56,11 @@ pub trait Testbed: Send + Sync {
     /// Nodes that should be members: those that the nemesis removed are not included.
     fn members(&self) -> Vec<NodeIndex>;
 
+    /// Without witnesses.
+    fn data_members(&self) -> Vec<NodeIndex> {
+        self.members()
+    }
+
     /// Whether all of [`Testbed::members`] vote, and no membership change is in progress. True if this cannot be
     /// determined.
     fn is_membership_stable(&self) -> BoxFuture<'_, bool> {

@@ -31,7 +31,8 @@ impl Client {
     }
 
     pub fn channel(&mut self, region: usize, node: NodeIndex) -> net::Channel {
-        self.channels.entry((region, node)).or_insert_with(|| self.context.regions[region].channel(node)).clone()
+        let connect = || (self.context.wrap_channel)(region, self.context.regions[region].channel(node));
+        self.channels.entry((region, node)).or_insert_with(connect).clone()
     }
 
     /// Region and node, even if that is down or disconnected. Mostly in the primary.

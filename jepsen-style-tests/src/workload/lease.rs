@@ -344,7 +344,7 @@ async fn read_lease_key(client: &mut Client, lease_history: &mut LeaseHistory) -
 }
 
 /// One renewal on its own stream.
-async fn keep_alive(
+pub async fn keep_alive(
     mut client: LeaseClient<net::Channel>,
     id: i64,
 ) -> Result<Response<LeaseKeepAliveResponse>, Status> {

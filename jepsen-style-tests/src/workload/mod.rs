@@ -42,6 +42,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use holdfast_base::rt;
+use holdfast_node::net;
 use parking_lot::Mutex;
 
 use crate::checker::durability::AcknowledgedWrites;
@@ -51,6 +52,7 @@ use crate::report::{Count, Timeline, Violation};
 use crate::testbed::Testbed;
 
 pub use client::Client;
+pub use lease::keep_alive;
 pub use rpc::{CALL_TIMEOUT, CallResult, await_response};
 
 /// Shared by the clients of a run.
@@ -61,6 +63,8 @@ pub struct WorkloadContext {
     pub regions: Vec<Arc<dyn Testbed>>,
     /// The index of the region that clients consider the primary.
     pub primary: Arc<AtomicUsize>,
+    /// Changes the calls of clients to the region with this index.
+    pub wrap_channel: Arc<dyn Fn(usize, net::Channel) -> net::Channel + Send + Sync>,
     pub timeline: Timeline,
     pub acknowledged_writes: Arc<Mutex<AcknowledgedWrites>>,
     /// In each workload.
@@ -78,6 +82,7 @@ impl WorkloadContext {
         Self {
             regions: vec![Arc::clone(&testbed)],
             primary: Arc::default(),
+            wrap_channel: Arc::new(|_, channel| channel),
             testbed,
             timeline,
             acknowledged_writes: Arc::default(),

@@ -14,6 +14,7 @@ mod jepsen;
 mod kill;
 mod locks;
 mod membership;
+mod migration;
 mod operator;
 mod overload;
 mod regions;

@@ -105,6 +105,12 @@ fn forced_region_faults_under_many_seeds() {
     sweep("forced_region_faults", |seed| regions::forced_promotion(seed, ActiveMutant::default()));
 }
 
+/// A cluster moves into another, both under their own faults.
+#[test]
+fn migration_faults_under_many_seeds() {
+    sweep("migration_faults", |seed| regions::migration(seed, ActiveMutant::default()));
+}
+
 fn run_campaigns(test: &str, plan_of: fn(u64) -> FaultPlan) {
     sweep(test, |seed| sim::campaign(&plan_of(seed), kind_of(seed), ActiveMutant::default()));
 }

@@ -21,8 +21,9 @@ fn print_digests() {
     }
     let summary = sim::sweep_seeds(
         &seeds,
-        |seed| match seed % 4 {
-            0 => regions::switchovers(seed, ActiveMutant::default()),
+        |seed| match seed % 8 {
+            0 | 4 => regions::switchovers(seed, ActiveMutant::default()),
+            3 => regions::migration(seed, ActiveMutant::default()),
             _ => sim::campaign(&plan_of(seed), kind_of(seed), ActiveMutant::default()),
         },
         |seed, outcome| {

@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::campaign::{FAULTS, kind_of, plan_of};
-use crate::scenarios::archive::regions::{following, promotion};
+use crate::scenarios::archive::regions::{following, migration, promotion};
 use crate::scenarios::overload::{self, floods};
 use crate::scenarios::reads::{counts, follower};
 use crate::scenarios::{archive, corruption, disks, joining, leaders, watches};
@@ -133,6 +133,10 @@ fn run_scenario(mutant: ActiveMutant, seed: u64) -> Option<sim::ScenarioRun> {
         "decommissioned-name-joins" => run!(joining::grow_and_shrink),
         "import-keeps-rows" => run!(following::gap),
         "deadlines-outlive-demotion" => run!(promotion::long_demotion),
+        "cutover-without-drain" => run!(migration::cutover::lagging_target),
+        "undone-fence-kept" => run!(migration::cutover::late_lifting),
+        "copy-keeps-deleted-keys" => run!(migration::source::compacted_source),
+        "source-not-probed" => run!(|trace| migration::source::restored_source(trace, 5)),
         _ => return None,
     })
 }
@@ -145,6 +149,7 @@ fn run_campaign(mutant: ActiveMutant, seed: u64) -> sim::CampaignResult {
         | "demoted-cluster-reads"
         | "promoted-after-decline" => regions::switchovers(seed, mutant),
         "promotion-without-jump" | "lost-deletions-unlisted" => regions::forced_promotion(seed, mutant),
+        "read-ignores-source" | "any-fence-lifted" | "held-lease-expires" => regions::migration(seed, mutant),
         _ => sim::campaign(&plan_of(seed), kind_of(seed), mutant),
     }
 }

@@ -63,6 +63,8 @@ export interface Topology {
     alarms?: string[];
     preferred_leader_zones?: string[];
     replication?: Replication;
+    migration_phase?: string;
+    is_migration_stalled?: boolean;
 }
 
 export interface Sample {

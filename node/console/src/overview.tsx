@@ -9,7 +9,23 @@ export function verdict(topology: Topology): [Tone, string] {
     if (role === "SUPERSEDED") return ["bad", "Superseded: another cluster is the primary"];
     if (successor) return ["bad", "No primary: writes wait for a promotion"];
     const [tone, text] = health(topology);
+    const { label, isBlocked, isCopying } = migration(topology);
+    if (isBlocked && tone !== "bad") return [isCopying ? "warn" : "bad", `${label}: writes are rejected`];
+    if (label) return [tone, `${label} · ${text}`];
     return [tone, role ? `Secondary · ${text}` : text];
+}
+
+/** What a migration keeps the cluster from serving. The label is absent unless one is open. */
+function migration({ migration_phase, is_migration_stalled }: Topology) {
+    const phase = migration_phase?.replace("MIGRATION_PHASE_", "").replace("_", " ").toLowerCase() ?? "finished";
+    const hidesKeys = ["copying", "aborted", "failed"].includes(phase);
+    const isStalled = is_migration_stalled && ["following", "cutting over"].includes(phase);
+    return {
+        label: phase === "finished" ? undefined : `Migration ${isStalled ? "stalled" : phase}`,
+        isCopying: phase === "copying",
+        isBlocked: hidesKeys || isStalled,
+        hidesKeys,
+    };
 }
 
 /** Of the cluster itself, whatever its role. */
@@ -49,9 +65,10 @@ export function Verdict({ topology }: { topology: Topology }) {
         topology.availability === "AVAILABLE" || topology.availability === "READ_ONLY" || topology.has_read_quorum;
     const leader = topology.members?.find((member) => member.role === "LEADER");
     const { role, is_seeding } = topology.replication ?? {};
+    const { isBlocked, hidesKeys } = migration(topology);
     const facts = {
-        Writes: topology.availability === "AVAILABLE" && !role ? "yes" : "no",
-        Reads: is_seeding ? "no" : canRead && !role ? "yes" : "serializable only",
+        Writes: topology.availability === "AVAILABLE" && !role && !isBlocked ? "yes" : "no",
+        Reads: is_seeding || hidesKeys ? "no" : canRead && !role && !isBlocked ? "yes" : "serializable only",
         Voters: `${topology.voters_up ?? 0} of ${topology.voters} up, ${topology.quorum} needed`,
         Leader: (canRead || waitsForVoter(topology)) && leader ? nameOf(leader) : "none",
         Alarms: topology.alarms?.join(", ") ?? "none",

@@ -84,7 +84,7 @@ pub async fn primary(State(admin): State<Admin>) -> Response {
     let checked = async {
         // First, because the role must be as new as a read.
         Check::LinearizableRead.run(components).await?;
-        components.member.check_primary().map_err(|error| Status::from(error).message().to_owned())?;
+        components.member.check_writable().map_err(|error| Status::from(error).message().to_owned())?;
         match components.health.conditions() {
             conditions if !conditions.can_serve() => Err(format!("member cannot serve: {conditions:?}")),
             _ if components.member.applier().role.is_in_doubt() => {

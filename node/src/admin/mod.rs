@@ -107,6 +107,7 @@ async fn show_version() -> Response {
 
 async fn show_metrics(State(admin): State<Admin>) -> Response {
     admin.replicator.update_gauges();
+    admin.replicator.migrator().update_gauges();
     match gauges::collect(&admin.components) {
         Ok(gauge_values) => admin.metrics.set_gauges(&gauge_values),
         // The counters are still shown: they may explain the error.

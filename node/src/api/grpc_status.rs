@@ -95,6 +95,14 @@ texts! {
     policy_rejected = FailedPrecondition, "holdfast: policy not changed";
     not_primary = FailedPrecondition, "holdfast: this cluster is not the primary";
     replication_rejected = FailedPrecondition, "holdfast: role not changed";
+    migration_rejected = FailedPrecondition, "holdfast: rejected by the migration";
+    cutover_undone = Aborted, "holdfast: cut-over undone";
+    needs_cutover = FailedPrecondition,
+        "holdfast: not possible before the cut-over of the migration; until then, change users at its source";
+    keys_need_cutover = FailedPrecondition, "holdfast: idempotency keys need the cut-over of the migration";
+    guards_need_cutover = FailedPrecondition, "holdfast: guards need the cut-over of the migration";
+    migration_aborted = FailedPrecondition, "holdfast: the migration to this cluster was aborted; use its source";
+    migration_failed = FailedPrecondition, "holdfast: the migration to this cluster has failed; use its source";
     switched_off = FailedPrecondition, "holdfast: switched off";
     root_user_missing = FailedPrecondition, "etcdserver: root user does not exist";
     root_role_missing = FailedPrecondition, "etcdserver: root user does not have root role";
@@ -121,6 +129,8 @@ texts! {
     leaderless = Unavailable, "holdfast: this member has no leader; use another";
     learner = Unavailable, "holdfast: this member is a learner; use another";
     seeding = Unavailable, "holdfast: this secondary is importing a base of its primary; use the primary";
+    copying = Unavailable, "holdfast: this cluster is copying the source of its migration; use the source";
+    source_unavailable = Unavailable, "holdfast: the source of the migration is unavailable";
     upstream_lost = Unavailable, "holdfast: stream from another member ended; retry";
     change_in_progress = Unavailable, "holdfast: membership change in progress; retry later";
     no_election_leader = Unknown, "election: no leader";
@@ -210,6 +220,8 @@ pub fn from_rejection(rejection: &Rejection) -> Status {
         Reason::StorageLimit => with_detail(&storage_limit(), &rejection.detail),
         Reason::PolicyRejected => with_detail(&policy_rejected(), &rejection.detail),
         Reason::NotPrimary => not_primary(),
+        Reason::SwitchedOff => with_detail(&switched_off(), &rejection.detail),
+        Reason::SourceDiffers => with_detail(&migration_rejected(), &rejection.detail),
         Reason::ReplicationRejected => with_detail(&replication_rejected(), &rejection.detail),
         Reason::Unspecified => Status::internal(format!("holdfast: rejected: {}", rejection.detail)),
     }
@@ -467,7 +479,7 @@ pub fn full_text(status: &Status) -> String {
 }
 
 /// Appends details to a text of Holdfast. Those of etcd's texts go into metadata.
-fn with_detail(status: &Status, detail: &str) -> Status {
+pub fn with_detail(status: &Status, detail: &str) -> Status {
     if detail.is_empty() {
         return status.clone();
     }

@@ -50,6 +50,7 @@ use holdfast_proto::peer::repair_server::RepairServer;
 use holdfast_proto::v1::backup_server::BackupServer;
 use holdfast_proto::v1::guarded_kv_server::GuardedKvServer;
 use holdfast_proto::v1::members_server::MembersServer;
+use holdfast_proto::v1::migration_server::MigrationServer;
 use holdfast_proto::v1::operations_server::OperationsServer;
 use holdfast_proto::v1::policy_server::PolicyServer;
 use holdfast_proto::v1::replication_server::ReplicationServer;
@@ -206,6 +207,7 @@ pub fn client_services(options: &ApiOptions) -> ClientServices {
         .add_service(configured!(scrub))
         .add_service(configured!(backup))
         .add_service(configured!(replication).max_decoding_message_size(MEMBER_REQUEST_BYTES_MAX))
+        .add_service(configured!(MigrationServer::new(holdfast::migration::MigrationService::new(&context, options))))
         .add_service(configured!(operations))
         .add_service(configured!(health));
     let routes = wire::txn_shape::add_routes(routes, Arc::clone(&kv), guarded, context.member().limits());

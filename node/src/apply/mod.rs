@@ -139,7 +139,7 @@ impl Applier {
         })?;
         drop(view);
         // Before the write, because no client may read the keys of an import.
-        if let Some(row) = effects.replication.as_ref().filter(|row| row.seeding().is_some()) {
+        if let Some(row) = effects.replication.as_ref().filter(|row| row.is_importing()) {
             self.role.update(row.clone());
         }
         let written = CachedRows::from_batch(&effects.batch);
@@ -191,7 +191,7 @@ impl Applier {
             self.update_role(row.clone());
         }
         // A jump is a revision without events.
-        if effects.revision > self.hub.published() && !self.role.is_seeding() {
+        if effects.revision > self.hub.published() && !self.role.hides_keys() {
             self.hub.reset(effects.revision);
         }
     }
@@ -199,7 +199,7 @@ impl Applier {
     /// Only a primary has deadlines of leases. They restart if it is promoted again.
     fn update_role(&self, row: log::Replication) {
         let mut leases = self.leases.lock();
-        if !row.is_primary() && leases.is_promoted() && !mutant_active!(DeadlinesOutliveDemotion) {
+        if !row.decides() && leases.is_promoted() && !mutant_active!(DeadlinesOutliveDemotion) {
             leases.demote();
         }
         self.role.update(row);
@@ -220,7 +220,7 @@ impl Applier {
         self.auth_cache.replace(&auth);
         self.policy.update(policy);
         self.leases.lock().replace(leases, rt::elapsed_since(self.lease_epoch));
-        if role.seeding().is_none() {
+        if !role.is_importing() {
             self.hub.reset(revision);
         }
         self.update_role(role);

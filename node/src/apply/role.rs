@@ -18,13 +18,14 @@ pub struct RoleCache {
 
 impl RoleCache {
     pub fn new(row: Replication) -> Self {
-        Self { is_secondary: (!row.is_primary()).into(), row: Mutex::new(Arc::new(row)), ..Self::default() }
+        Self { is_secondary: (!row.decides()).into(), row: Mutex::new(Arc::new(row)), ..Self::default() }
     }
 
     pub fn get(&self) -> Arc<Replication> {
         Arc::clone(&self.row.lock())
     }
 
+    /// False during a migration too.
     pub fn is_primary(&self) -> bool {
         !self.is_secondary.load(Ordering::Acquire)
     }
@@ -37,18 +38,23 @@ impl RoleCache {
         self.is_in_doubt.store(is_in_doubt, Ordering::Release);
     }
 
-    pub fn is_seeding(&self) -> bool {
-        !self.is_primary() && self.row.lock().seeding().is_some()
+    pub fn hides_keys(&self) -> bool {
+        !self.is_primary() && self.row.lock().hides_keys()
+    }
+
+    /// Whether the source of a migration decides, and this cluster serves its clients.
+    pub fn forwards(&self) -> bool {
+        !self.is_primary() && self.row.lock().forwards()
     }
 
     /// See [`holdfast_base::types::Condition::Detached`].
     pub fn is_detached(&self) -> bool {
-        self.is_seeding() || (!self.is_primary() && self.row.lock().superseded_by().is_some())
+        self.hides_keys() || (!self.is_primary() && self.row.lock().superseded_by().is_some())
     }
 
     pub(super) fn update(&self, row: Replication) {
         let mut cached = self.row.lock();
-        self.is_secondary.store(!row.is_primary(), Ordering::Release);
+        self.is_secondary.store(!row.decides(), Ordering::Release);
         *cached = Arc::new(row);
     }
 }

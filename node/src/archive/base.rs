@@ -270,7 +270,7 @@ fn describe(store: &Store, name: &str, progress: &Progress) -> Result<Manifest, 
     let engine = store.open_checkpoint(name)?;
     engine.verify()?;
     let view = engine.view();
-    if state::replication(&*view)?.seeding().is_some() {
+    if state::replication(&*view)?.is_importing() {
         return Err(ArchiveError::Local("the cluster is importing a base of its primary".to_owned()));
     }
     let applied = state::applied(&*view)?.unwrap_or_default();

@@ -34,7 +34,7 @@ pub struct Workspace {
 }
 
 impl Workspace {
-    pub(super) async fn run<T: Send + 'static>(
+    pub async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, ArchiveError> + Send + 'static,
     ) -> Result<T, ArchiveError> {
@@ -42,7 +42,7 @@ impl Workspace {
         rt::spawn_blocking(move || work(&workspace)).await?
     }
 
-    pub(super) fn check_space(&self, bytes: u64) -> Result<(), ArchiveError> {
+    pub fn check_space(&self, bytes: u64) -> Result<(), ArchiveError> {
         let (free, needed) = (self.disk.free_bytes(&self.dir)?, bytes.saturating_add(self.reserved_bytes));
         if free >= needed {
             return Ok(());
@@ -202,10 +202,12 @@ impl Archive {
         let is_at_end = restored.applied.index >= catalog.last_index() && catalog.missing_log().is_none();
         let (point, revision) = (restored.point(), restored.revision);
         let not_covered = |detail| ArchiveError::NotCovered { target, detail };
-        let is_seeding = state::replication(&*restored.engine.view()).is_ok_and(|row| row.seeding().is_some());
+        let is_seeding = state::replication(&*restored.engine.view()).is_ok_and(|row| row.is_importing());
         let error = match (replayed, stop) {
             (Err(error), _) => error,
-            _ if is_seeding => not_covered("the secondary was importing a base then; use its primary's archive".into()),
+            _ if is_seeding => {
+                not_covered("the cluster was importing a base or a snapshot then; use its source".into())
+            }
             (Ok(true), Stop::Revision(wanted)) if wanted != revision => {
                 not_covered(format!("the cluster has skipped it, and continued at revision {revision}"))
             }

@@ -89,7 +89,7 @@ impl BoltFile {
     /// Sorted by name.
     pub fn buckets(&self) -> Result<Vec<(Vec<u8>, BucketRoot)>, BoltError> {
         let mut found = Vec::new();
-        self.walk::<BoltError>(&BucketRoot::Page(self.root), &mut |element| {
+        self.walk::<BoltError>(&BucketRoot::Page(self.root), &[], &mut |element| {
             let damaged = |what| BoltError::Corrupt { page: self.root, what };
             if element.flags & BUCKET == 0 {
                 return Err(damaged("entry is not a bucket"));
@@ -108,10 +108,25 @@ impl BoltFile {
 
     /// Sorted by key.
     pub fn entries<E: From<BoltError>>(&self, top: &BucketRoot, visit: &mut Visit<'_, E>) -> Result<(), E> {
-        self.walk(top, &mut |element| visit(element.key, element.value))
+        self.entries_from(top, &[], visit)
     }
 
-    fn walk<E: From<BoltError>>(&self, top: &BucketRoot, visit: &mut VisitElement<'_, E>) -> Result<(), E> {
+    pub fn entries_from<E: From<BoltError>>(
+        &self,
+        top: &BucketRoot,
+        from: &[u8],
+        visit: &mut Visit<'_, E>,
+    ) -> Result<(), E> {
+        self.walk(top, from, &mut |element| if element.key < from { Ok(()) } else { visit(element.key, element.value) })
+    }
+
+    /// Skips the pages whose keys are all before `from`.
+    fn walk<E: From<BoltError>>(
+        &self,
+        top: &BucketRoot,
+        from: &[u8],
+        visit: &mut VisitElement<'_, E>,
+    ) -> Result<(), E> {
         let mut last: Option<Vec<u8>> = None;
         let mut ascending = |page: u64, element: Element<'_>| {
             if last.as_ref().is_some_and(|last| last.as_slice() >= element.key) {
@@ -121,14 +136,14 @@ impl BoltFile {
             visit(element)
         };
         match top {
-            BucketRoot::Page(page) => self.walk_page(*page, DEPTH_MAX, &mut self.bytes(), &mut ascending),
+            BucketRoot::Page(page) => self.walk_page((*page, from), DEPTH_MAX, &mut self.bytes(), &mut ascending),
             BucketRoot::Inline(page) => elements(0, page, &mut ascending),
         }
     }
 
     fn walk_page<E: From<BoltError>>(
         &self,
-        page: u64,
+        (page, from): (u64, &[u8]),
         depth_left: usize,
         bytes_left: &mut u64,
         visit: &mut dyn FnMut(u64, Element<'_>) -> Result<(), E>,
@@ -143,8 +158,8 @@ impl BoltFile {
         match u16_at(&bytes, 8) {
             Some(LEAF) => elements(page, &bytes, visit),
             Some(BRANCH) => {
-                for child in children(page, &bytes)? {
-                    self.walk_page(child, depth_left - 1, bytes_left, visit)?;
+                for child in children(page, &bytes, from)? {
+                    self.walk_page((child, from), depth_left - 1, bytes_left, visit)?;
                 }
                 Ok(())
             }
@@ -221,10 +236,18 @@ fn elements<E: From<BoltError>>(
     Ok(())
 }
 
-fn children(page: u64, bytes: &[u8]) -> Result<Vec<u64>, BoltError> {
+/// From the one that would have the key `from`.
+fn children(page: u64, bytes: &[u8], from: &[u8]) -> Result<Vec<u64>, BoltError> {
     let damaged = || BoltError::Corrupt { page, what: "child beyond end of page" };
-    let count = usize::from(u16_at(bytes, 10).ok_or_else(damaged)?);
-    (0..count).map(|number| u64_at(bytes, HEADER_BYTES + number * ELEMENT_BYTES + 8).ok_or_else(damaged)).collect()
+    let (count, mut children) = (usize::from(u16_at(bytes, 10).ok_or_else(damaged)?), Vec::new());
+    for at in (0..count).map(|number| HEADER_BYTES + number * ELEMENT_BYTES) {
+        let first_key = || bytes.get(at + u32_at(bytes, at)? as usize..)?.get(..u32_at(bytes, at + 4)? as usize);
+        if !from.is_empty() && first_key().ok_or_else(damaged)? <= from {
+            children.clear();
+        }
+        children.push(u64_at(bytes, at + 8).ok_or_else(damaged)?);
+    }
+    Ok(children)
 }
 
 fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {

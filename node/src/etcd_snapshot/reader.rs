@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use holdfast_base::env::{Disk, DiskFile, OpenMode};
@@ -130,6 +131,25 @@ impl SnapshotReader {
         })
     }
 
+    /// The same from `from` on, until `visit` breaks.
+    pub fn events_from(
+        &self,
+        from: EventRevision,
+        visit: &mut dyn FnMut(SnapshotEvent) -> ControlFlow<()>,
+    ) -> Result<(), SnapshotError> {
+        let from = [&from.main.0.to_be_bytes()[..], b"_", &from.sub.to_be_bytes()].concat();
+        let walked = self.entries_from::<Option<SnapshotError>>("key", &from, &mut |key, value| {
+            let event = decode_event(key, value).ok_or_else(|| self.bad_entry("key", key))?;
+            visit(event).continue_value().ok_or(None)
+        });
+        walked.err().flatten().map_or(Ok(()), Err)
+    }
+
+    /// Without the digest.
+    pub fn bytes(&self) -> u64 {
+        self.bolt.bytes()
+    }
+
     /// With granted TTLs in seconds.
     pub fn leases(&self) -> Result<BTreeMap<LeaseId, i64>, SnapshotError> {
         let mut leases = BTreeMap::new();
@@ -204,9 +224,18 @@ impl SnapshotReader {
         bucket: &'static str,
         visit: &mut Visit<'_, E>,
     ) -> Result<(), E> {
+        self.entries_from(bucket, &[], visit)
+    }
+
+    fn entries_from<E: From<SnapshotError>>(
+        &self,
+        bucket: &str,
+        from: &[u8],
+        visit: &mut Visit<'_, E>,
+    ) -> Result<(), E> {
         let Some(top) = self.buckets.get(bucket.as_bytes()) else { return Ok(()) };
         let mut failed = None;
-        let walked = self.bolt.entries::<Stopped>(top, &mut |key, value| {
+        let walked = self.bolt.entries_from::<Stopped>(top, from, &mut |key, value| {
             visit(key, value).map_err(|error| {
                 failed = Some(error);
                 Stopped::Visitor

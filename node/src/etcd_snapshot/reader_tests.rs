@@ -242,3 +242,21 @@ fn invalid_idempotency_records_are_not_restored() {
         write(&row);
     }
 }
+
+#[test]
+fn events_are_read_from_any_position_of_a_tree() {
+    let mut state = populated_state();
+    (0..40).for_each(|number| state.put(&format!("large/{number}"), &[7; 30_000], 0));
+    let file = open(&with_digest(state.file().1), DigestCheck::Required).unwrap();
+    let read = |from, count| {
+        let mut found = Vec::new();
+        let visit = &mut |event: SnapshotEvent| {
+            found.push(event.rev);
+            if found.len() < count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        file.events_from(from, visit).map(|()| found).unwrap()
+    };
+    let all = read(EventRevision::start_of(Revision(0)), usize::MAX);
+    assert!(all.len() > 40 && all.iter().any(|rev| rev.sub > 0));
+    all.windows(2).for_each(|pair| assert_eq!(read(pair[0], 2), pair));
+}

@@ -95,6 +95,16 @@ impl Member {
         if self.applier.role.is_primary() { Ok(()) } else { Err(RequestError::NotPrimary(self.replication())) }
     }
 
+    /// See [`Replication::forwards`].
+    pub fn forwards(&self) -> bool {
+        self.applier.role.forwards()
+    }
+
+    /// Like [`Self::check_primary`], but passing writes to the source of a migration is enough.
+    pub fn check_writable(&self) -> Result<(), RequestError> {
+        if self.forwards() { Ok(()) } else { self.check_primary() }
+    }
+
     /// The switch of a feature, if it is off.
     pub fn switched_off(&self, feature: Feature) -> Option<Switch> {
         self.policy().and_then(|policy| policy::switched_off(&policy, feature).cloned())

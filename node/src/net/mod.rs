@@ -27,8 +27,8 @@ mod server;
 mod sim;
 
 use std::error::Error;
-use std::fmt;
 use std::time::Duration;
+use std::{fmt, io};
 
 use holdfast_base::memory::{MemoryBudget, Share};
 use holdfast_base::rt::KeyedLogLimit;
@@ -40,13 +40,13 @@ pub use self::grpc_timeout::{TIMEOUT_HEADER, deadline_exceeded, parse_timeout, t
 pub use self::handler::{Handler, is_grpc};
 #[cfg(madsim)]
 pub use self::sim::{
-    BoundListener, ClosedWindow, Connections, Resolver, bind, bind_unix, call_memory, connect, connect_for,
+    BoundListener, ClosedWindow, Connections, Resolver, bind, bind_unix, call_memory, connect, connect_for, get_page,
     link_faults::{LinkFaults, set_link_faults},
     serve, set_call_under_way,
 };
 #[cfg(not(madsim))]
 pub use self::{
-    dial::{connect, connect_for, resolve::Resolver},
+    dial::{connect, connect_for, page::get_page, resolve::Resolver},
     http2::rewrite_authority::AuthorityRewriter,
     limits::connections::Connections,
     server::calls::{call_memory, set_call_under_way},
@@ -155,6 +155,8 @@ pub enum Traffic {
     Bulk,
     /// Responses for clients, which may stop reading at any time.
     Proxied,
+    /// Calls of the source of a migration. etcd closes a connection that is probed often, or while it is idle.
+    Source,
 }
 
 /// No connection, so nothing was sent.
@@ -170,7 +172,18 @@ impl NotConnected {
 
     /// Whether a call failed for this reason.
     pub fn is_cause_of(status: &Status) -> bool {
-        std::iter::successors(status.source(), |&error| error.source()).any(|error| error.is::<Self>())
+        Self::in_causes_of(status).is_some()
+    }
+
+    pub fn in_causes_of(status: &Status) -> Option<&Self> {
+        std::iter::successors(status.source(), |&error| error.source()).find_map(|error| error.downcast_ref())
+    }
+
+    /// Whether the machine has answered, and nothing listens at the port.
+    pub fn is_port_closed(&self) -> bool {
+        let cause: &(dyn Error + 'static) = &*self.cause;
+        let mut causes = std::iter::successors(Some(cause), |&error| error.source());
+        causes.any(|error| error.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::ConnectionRefused))
     }
 }
 

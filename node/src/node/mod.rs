@@ -77,7 +77,7 @@ use crate::archive::{Archiver, Scratch};
 use crate::node::io::Io;
 use crate::node::settings::Settings;
 use crate::raft::{self, AckSaver, MemberAttributes, PeerPool, PurgeHold, Replica};
-use crate::replication::{Replicator, ReplicatorDeps};
+use crate::replication::{Migrator, MigratorDeps, Replicator, ReplicatorDeps};
 use crate::{admin, api, gateway, journal};
 use bootstrap::self_join;
 use data_dir::identity::NodeIdentity;
@@ -420,7 +420,7 @@ async fn start_archives(
     components: &Components,
     purge_hold: PurgeHold,
 ) -> (Option<Archiver>, Arc<Replicator>) {
-    let (Components { member, health, reads, writes, .. }, access) =
+    let (Components { member, health, reads, writes, leases, .. }, access) =
         (components.clone(), settings.store_access.clone());
     let (disk, engines) = (Arc::clone(&io.disk), Arc::clone(&io.engines));
     let scratch = Scratch::open(disk, engines, access.scratch_dir.clone(), member.member_id()).await;
@@ -428,7 +428,7 @@ async fn start_archives(
         Archiver::start(ArchiverDeps {
             member: Arc::clone(&member),
             health,
-            reads,
+            reads: Arc::clone(&reads),
             store: io.object_stores.open(&archive.location),
             settings: archive,
             cluster_name: settings.cluster_name.clone(),
@@ -438,6 +438,8 @@ async fn start_archives(
         })
     });
     let stores = Arc::clone(&io.object_stores);
-    let deps = ReplicatorDeps { member, writes, archiver: archiver.clone(), stores, access, scratch };
+    let deps = MigratorDeps { member: member.clone(), reads, writes: writes.clone(), leases, scratch: scratch.clone() };
+    let migrator = Arc::new(Migrator::new(deps));
+    let deps = ReplicatorDeps { member, writes, archiver: archiver.clone(), stores, access, scratch, migrator };
     (archiver, Replicator::start(deps))
 }

@@ -57,10 +57,11 @@ pub fn due_before(delay_ms: u64, now_unix_ms: u64) -> u64 {
     if delay_ms == 0 { u64::MAX } else { now_unix_ms.saturating_sub(delay_ms) }
 }
 
-/// Runs as long as the node.
+/// Runs as long as the node. A cluster follows either a primary or the source of a migration, so one loop serves both.
 pub(super) async fn run(replicator: Arc<Replicator>) {
     loop {
         rt::sleep(rt::periodic_pause(POLL_INTERVAL)).await;
+        Box::pin(replicator.migrator().lead()).await;
         if replicator.leads_secondary() {
             let (timeouts, seeds) = (STEP_TIMEOUTS, SEED_BACKOFF);
             let (source, reported_at, failing_since, seed_error) = (ArchiveSource::new(&replicator), None, None, None);

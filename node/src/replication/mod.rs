@@ -8,12 +8,14 @@
 //!   records.rs       any leader, every 2 s               records promotions in archives, and finds a forced one
 //!   switch.rs        the member that an operator calls   demotion and promotion
 //!   lost_writes.rs   the same                            what a forced promotion has left behind
+//!   migration/       see there                           the move from etcd
 //! ```
 
 mod archive_source;
 mod comparison;
 mod follower;
 mod lost_writes;
+mod migration;
 mod records;
 mod status;
 mod switch;
@@ -31,6 +33,7 @@ use holdfast_store::state::command;
 use parking_lot::Mutex;
 
 pub use self::follower::due_before;
+pub use self::migration::{MigrationError, Migrator, MigratorDeps};
 use crate::archive::{
     Archive, ArchiveError, Archiver, ObjectStore, ObjectStoreFactory, Scratch, StoreAccess, check_url,
 };
@@ -51,6 +54,7 @@ pub struct ReplicatorDeps {
     pub stores: Arc<dyn ObjectStoreFactory>,
     pub access: StoreAccess,
     pub scratch: Scratch,
+    pub migrator: Arc<Migrator>,
 }
 
 pub struct Replicator {
@@ -97,6 +101,10 @@ impl Replicator {
             halt.supervise("epoch-records", records::run(Arc::clone(&replicator)));
         }
         replicator
+    }
+
+    pub fn migrator(&self) -> &Arc<Migrator> {
+        &self.deps.migrator
     }
 
     fn member(&self) -> &Arc<Member> {

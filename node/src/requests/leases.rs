@@ -24,6 +24,7 @@ use prost::Message as _;
 use tokio::sync::Notify;
 use tonic::Status;
 
+use super::held_leases::{HOLD_INTERVAL, HeldLeases};
 use super::writes::batcher::{NewEntry, write_entry};
 use super::writes::queue::{CommandBatch, Lane};
 use crate::health::Health;
@@ -63,12 +64,27 @@ pub struct Leases {
     commands_finished: Notify,
     /// Notified when a renewal waits for the log. A client that renews leases one by one cannot wait a tick for each.
     renewal_waits: Notify,
+    /// Locked after the table.
+    held: Mutex<HeldLeases>,
 }
 
 impl Leases {
     pub fn new(member: Arc<Member>, health: Arc<Health>, writes: Arc<Writes>) -> Self {
-        let (promoted_in, has_lost_quorum, commands_finished, renewal_waits) = Default::default();
-        Self { member, health, writes, promoted_in, has_lost_quorum, commands_finished, renewal_waits }
+        let (promoted_in, has_lost_quorum, commands_finished, renewal_waits, held) = Default::default();
+        Self { member, health, writes, promoted_in, has_lost_quorum, commands_finished, renewal_waits, held }
+    }
+
+    /// On the leader: the moved leases that would have expired. See `held_leases.rs`.
+    pub fn held_leases(&self) -> Vec<LeaseId> {
+        let overdue = self.held.lock().overdue();
+        let (held, revoked): (Vec<_>, Vec<_>) = overdue.into_iter().partition(|id| self.member.has_lease(*id));
+        self.release(&revoked);
+        held
+    }
+
+    pub fn release<'a>(&self, ids: impl IntoIterator<Item = &'a LeaseId>) {
+        let mut held = self.held.lock();
+        ids.into_iter().for_each(|id| held.release(*id));
     }
 
     fn table(&self) -> MutexGuard<'_, LeaseTable> {
@@ -121,8 +137,9 @@ impl Leases {
             }
             let mut finished = pin!(self.commands_finished.notified());
             finished.as_mut().enable();
-            let renewed = renew_in(&mut self.table(), ids, self.member.uptime())?;
+            let renewed = renew_in(&mut self.table(), &self.held.lock(), ids, self.member.uptime())?;
             if let Some(renewed) = renewed {
+                self.release(ids);
                 self.member
                     .state_metrics()
                     .leases_renewed
@@ -205,6 +222,7 @@ impl Leases {
         // With the table locked, as apply has it when it changes the role.
         self.member.check_primary()?;
         if *promoted_in < Some(term) || (*promoted_in == Some(term) && !table.is_promoted()) {
+            *self.held.lock() = HeldLeases::load(&self.member)?;
             table.promote(self.member.uptime(), self.member.timing().election_max());
             *promoted_in = Some(term);
             self.commands_finished.notify_waiters();
@@ -230,9 +248,17 @@ impl Leases {
 }
 
 /// The new TTLs in seconds, 0 for missing leases. `None` if a lease is expiring or awaits a reset.
-fn renew_in(table: &mut LeaseTable, ids: &[LeaseId], now: Duration) -> Result<Option<Vec<i64>>, RequestError> {
+fn renew_in(
+    table: &mut LeaseTable,
+    held: &HeldLeases,
+    ids: &[LeaseId],
+    now: Duration,
+) -> Result<Option<Vec<i64>>, RequestError> {
     check_promoted(table)?;
-    let renewed = ids.iter().map(|id| table.renew(*id, now).map_or(0, whole_seconds)).collect();
+    let renewed = ids
+        .iter()
+        .map(|&id| if held.is_fenced(id) { 0 } else { table.renew(id, now).map_or(0, whole_seconds) })
+        .collect();
     Ok((!ids.iter().any(|id| table.is_expiring(*id) || table.awaits_reset(*id))).then_some(renewed))
 }
 
@@ -359,20 +385,32 @@ enum Expiry {
     Done,
 }
 
+fn take_expired(leases: &Leases, budget: &mut KeyBudget) -> Vec<LeaseId> {
+    let (member, writes) = (&leases.member, &leases.writes.lease_writes);
+    let (now, applied, mut postponed) = (member.uptime(), member.replica().applied().index, Vec::new());
+    let (mut table, mut held) = (leases.table(), leases.held.lock());
+    held.forget_outdated(member, &table);
+    let expired = table.take_expired(now, EXPIRE_BATCH_MAX, |id| {
+        if held.hold(member, id) {
+            postponed.push(id);
+            return false;
+        }
+        !writes.may_be_granted_again(id, applied) && budget.admit(member.key_counts().lease_weight(id))
+    });
+    postponed.into_iter().for_each(|id| table.postpone(id, now + HOLD_INTERVAL));
+    expired
+}
+
 async fn expire(leases: &Leases, term: u64) -> Expiry {
-    let writes = &leases.writes.lease_writes;
-    let turn = writes.wait_for_turn().await;
+    let turn = leases.writes.lease_writes.wait_for_turn().await;
     if !leases.check_lease_quorum() {
         return Expiry::Done;
     }
     if leases.has_lost_quorum.swap(false, Ordering::Relaxed) {
         leases.table().restart_active(leases.member.uptime(), leases.member.timing().election_max());
     }
-    let (now, applied, mut budget) =
-        (leases.member.uptime(), leases.member.replica().applied().index, KeyBudget::default());
-    let fits =
-        |id| !writes.may_be_granted_again(id, applied) && budget.admit(leases.member.key_counts().lease_weight(id));
-    let expired = leases.table().take_expired(now, EXPIRE_BATCH_MAX, fits);
+    let mut budget = KeyBudget::default();
+    let expired = take_expired(leases, &mut budget);
     // An empty command shows when all earlier ones are applied.
     if expired.is_empty() && !leases.table().has_leases_in_doubt() {
         return Expiry::Done;
@@ -389,6 +427,7 @@ async fn expire(leases: &Leases, term: u64) -> Expiry {
     }
     match result {
         _ if expired.is_empty() || leases.health.has(Condition::Secondary) => {}
+        // Or, once, by a new fence of a prefix.
         Ok(applied) if applied.outcomes.iter().any(is_rejection) => {
             let doc = "docs/runbooks/corrupt-alarm.md";
             tracing::warn!(leases = expired.len(), doc, "lease expiry blocked by alarm");
@@ -437,11 +476,14 @@ mod tests {
         let mut table = LeaseTable::default();
         table.promote(now, Duration::ZERO);
         table.apply_changes(&[LeaseChange::Granted { id: ID, ttl_s: 10 }], now);
-        assert_eq!(renew_in(&mut table, &[ID, LeaseId(8)], now).unwrap(), Some(vec![10, 0]));
+        assert_eq!(renew_in(&mut table, &HeldLeases::default(), &[ID, LeaseId(8)], now).unwrap(), Some(vec![10, 0]));
         assert_eq!(remaining_in(&table, ID, now).unwrap(), Some(LeaseTtl { remaining_s: 10, granted_s: 10 }));
 
         table.demote();
-        assert!(matches!(renew_in(&mut table, &[ID], now), Err(RequestError::NotLeader { .. })));
+        assert!(matches!(
+            renew_in(&mut table, &HeldLeases::default(), &[ID], now),
+            Err(RequestError::NotLeader { .. })
+        ));
         assert!(matches!(remaining_in(&table, ID, now), Err(RequestError::NotLeader { .. })));
     }
 
@@ -459,7 +501,10 @@ mod tests {
         assert_eq!(table.take_expired(now, 10, |_| true), [LeaseId(1)]);
         table.replace(table_of(&[(1, 2), (2, 10), (4, 20)]), now);
         assert!(table.is_expiring(LeaseId(1)));
-        assert_eq!(renew_in(&mut table, &[2, 3, 4].map(LeaseId), now).unwrap(), Some(vec![10, 0, 20]));
+        assert_eq!(
+            renew_in(&mut table, &HeldLeases::default(), &[2, 3, 4].map(LeaseId), now).unwrap(),
+            Some(vec![10, 0, 20])
+        );
         assert_eq!(table.take_expired(now * 4, 10, |_| true), [LeaseId(2)]);
     }
 

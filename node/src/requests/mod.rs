@@ -5,13 +5,14 @@
 //!   writes/      queue -> batch -> the leader's log, one hop at most -> the outcome from this member's apply
 //!   reads/       one ReadIndex for all waiting reads; then a view of the local state, on the right thread
 //!   pipeline.rs  how many batches of writes, or ReadIndex requests, are in flight
-//!   leases.rs    renewals and expiry, in the leader's lease table
+//!   leases.rs    renewals and expiry, in the leader's lease table; held_leases.rs: after a migration
 //!   locks.rs     waits until a key is the first of its queue
 //! ```
 //!
 //! Every queue has a limit, and nothing is started after its deadline.
 
 mod admission;
+mod held_leases;
 mod leases;
 mod locks;
 mod pipeline;

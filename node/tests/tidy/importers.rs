@@ -25,7 +25,7 @@ const RULES: [Rule; 16] = [
     },
     Rule {
         paths: &["object_store", "reqwest"],
-        allowed: &["archive/store/remote.rs"],
+        allowed: &["archive/store/remote.rs", "net/dial/page.rs"],
         why: "the object store is a trait, so that the simulator can make it fail",
     },
     Rule {
@@ -37,6 +37,7 @@ const RULES: [Rule; 16] = [
             "member/",
             "health/",
             "journal/monitor/",
+            "replication/migration/",
             "requests/",
             "control/",
             "repair/",

@@ -49,7 +49,9 @@ const LAYERS: [Layer; 12] = [
 ];
 
 /// Allowed imports within a layer: importer, imported module, reason. Never in both directions.
-const NEIGHBOURS: [(&str, &str, &str); 20] = [
+const NEIGHBOURS: [(&str, &str, &str); 22] = [
+    ("policy", "lease", "the fence of a prefix keeps the leases of its keys"),
+    ("replication", "etcd_snapshot", "a migration begins with a snapshot of etcd"),
     ("codec", "types", "records and keys contain ids and revisions"),
     ("env", "types", "basic types of every layer"),
     ("env", "rt", "supervised tasks, and threads for log output"),

@@ -49,6 +49,7 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
         Command::Role(_) => ROLES,
         Command::Restore(_) => "repeat the command: it writes only what still differs",
         Command::Replication(_) => "`replication status` shows the role; the command is safe to repeat",
+        Command::Migrate(_) => "`migrate status` shows the phase; the command is safe to repeat",
         Command::MoveLeader(_) => "`topology` shows the leader",
         Command::Get(_)
         | Command::Watch(_)

@@ -16,7 +16,7 @@ Exit codes:
   128     Invalid arguments";
 
 /// The groups in the order of the help text, with at least one example for each command.
-const GROUPS: [(&str, &[&str]); 7] = [
+const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Keys",
         &[
@@ -104,6 +104,20 @@ const GROUPS: [(&str, &[&str]); 7] = [
         ],
     ),
     (
+        "Moving from etcd",
+        &[
+            "migrate check --from etcd-1:2379,etcd-2:2379,etcd-3:2379",
+            "migrate start --from etcd-1:2379,etcd-2:2379,etcd-3:2379",
+            "migrate start --from etcd-1:2379 --from-user migration --from-cacert etcd-ca.pem --rate 20MiB",
+            "migrate start --from old-1:2379,old-2:2379,old-3:2379 --prefix /registry/events/",
+            "migrate status",
+            "migrate verify",
+            "migrate cutover",
+            "migrate abort",
+            "migrate finish",
+        ],
+    ),
+    (
         "Users and limits",
         &[
             "auth enable",
@@ -129,6 +143,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "limits remove --tenant-user web",
             "switch off large-ranges --reason 'scans overload the cluster'",
             "switch on large-ranges",
+            "switch on prefix-writes --prefix /registry/events/",
             "switch list",
         ],
     ),

@@ -25,7 +25,7 @@ use self::coordination::{lease, lock};
 use self::health::{alarm, endpoint, events, probe, scrub, status, topology};
 use self::keys::{del, get, put, txn, watch};
 use self::members::{gameday, init, kubernetes, member, move_leader, upgrade, wait};
-use self::storage::{backup, compaction, defrag, replication, restore, snapshot};
+use self::storage::{backup, compaction, defrag, migrate, replication, restore, snapshot};
 use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;
@@ -122,6 +122,9 @@ pub(crate) enum Command {
     /// Secondary clusters: status, switchover, demote, promote, lost-writes
     #[command(subcommand)]
     Replication(replication::ReplicationCommand),
+    /// The move from a running etcd: check, start, status, verify, cutover, abort, finish
+    #[command(subcommand, after_help = migrate::HELP)]
+    Migrate(migrate::MigrateCommand),
     /// Transfers leadership to another member
     MoveLeader(move_leader::MoveLeaderArgs),
     /// Prints the completion script for a shell
@@ -147,6 +150,7 @@ impl Command {
                 | Self::Backup(_)
                 | Self::Scrub(_)
                 | Self::Replication(_)
+                | Self::Migrate(_)
         )
     }
 }
@@ -192,6 +196,7 @@ pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), F
         Command::Backup(command) => backup::backup(session, command).await,
         Command::Restore(args) => restore::restore(session, args).await,
         Command::Replication(command) => replication::replication(session, command).await,
+        Command::Migrate(command) => migrate::migrate(session, command).await,
         Command::MoveLeader(args) => move_leader::move_leader(session, args).await,
         Command::Version => output::line(&format!("holdfastctl {VERSION}")),
     }

@@ -86,15 +86,20 @@ impl Globals {
     fn login(&self) -> Option<Login> {
         let given = self.login.clone().or_else(|| std::env::var(ETCDCTL_USER).ok()).filter(|user| !user.is_empty())?;
         let password = self.password.clone().or_else(|| std::env::var(ETCDCTL_PASSWORD).ok());
-        let (user, password) = match (given.split_once(':'), &password) {
-            (_, Some(password)) => (given.clone(), password.clone()),
-            (Some((user, password)), None) => (user.to_owned(), password.to_owned()),
-            (None, None) => (given.clone(), input::password(&format!("Password of {given}: ")).unwrap_or_default()),
-        };
-        Some(Login { user, password })
+        Some(parse_login(&given, password.as_deref(), &format!("Password of {given}: ")))
     }
 
     pub(crate) fn byte_style(&self) -> ByteStyle {
         if self.hex { ByteStyle::Hex } else { ByteStyle::Raw }
     }
+}
+
+/// The login of `USER` or `USER:PASSWORD`. Reads a missing password from standard input.
+pub(crate) fn parse_login(given: &str, password: Option<&str>, prompt: &str) -> Login {
+    let (user, password) = match (given.split_once(':'), password) {
+        (_, Some(password)) => (given, password.to_owned()),
+        (Some((user, password)), None) => (user, password.to_owned()),
+        (None, None) => (given, input::password(prompt).unwrap_or_default()),
+    };
+    Login { user: user.to_owned(), password }
 }

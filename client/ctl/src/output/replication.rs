@@ -17,7 +17,11 @@ pub(crate) fn lag(status: &ReplicationStatus) -> String {
 }
 
 pub(crate) fn comparison(status: &ReplicationStatus) -> String {
-    status.comparison.map_or("none yet".to_owned(), |BaseComparison { unix_ms, revision, is_equal }| {
+    comparison_text(status.comparison)
+}
+
+pub(crate) fn comparison_text(comparison: Option<BaseComparison>) -> String {
+    comparison.map_or("none yet".to_owned(), |BaseComparison { unix_ms, revision, is_equal }| {
         format!("{} at revision {revision}, {}", if is_equal { "equal" } else { "DIFFERENT" }, when(unix_ms))
     })
 }

@@ -459,6 +459,52 @@ groups:
           summary: "two clusters accept writes after a forced promotion"
           command: "holdfastctl replication status"
           runbook: docs/runbooks/region-lost.md#two-primaries
+      - record: holdfast:migration
+        expr: group by (job, cluster_id, phase) (holdfast_migration_phase * on (job, instance) group_left (cluster_id) holdfast:leader == 1)
+      - alert: HoldfastMigrationLags
+        expr: >-
+          max by (job, cluster_id) (holdfast_migration_lag_seconds * on (job, instance) group_left (cluster_id) holdfast:leader) > 30
+          and on (job, cluster_id) holdfast:migration{phase="following"}
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "the cluster is {{ $value | humanizeDuration }} behind the source of its migration"
+          command: "holdfastctl migrate status"
+          runbook: docs/runbooks/migration.md
+      - alert: HoldfastMigrationStalled
+        expr: max by (job, cluster_id) (holdfast_migration_stalled * on (job, instance) group_left (cluster_id) holdfast:leader) == 1
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: "the migration does not advance, or its source has lost the fence after the cut-over"
+          command: "holdfastctl migrate status"
+          runbook: docs/runbooks/migration.md
+      - alert: HoldfastMigrationFailed
+        expr: holdfast:migration{phase="failed"}
+        labels: { severity: page }
+        annotations:
+          summary: "the cluster differs from the source of its migration, and serves no keys: move the clients back"
+          command: "holdfastctl migrate status"
+          runbook: docs/runbooks/migration.md
+      # Also without a leader, because the source then stays fenced.
+      - alert: HoldfastCutoverStuck
+        expr: >-
+          group by (job, cluster_id) (holdfast_migration_phase{phase="cutting_over"} * on (job, instance) group_left (cluster_id) holdfast:member == 1)
+          unless on (job, cluster_id) holdfast:migration{phase!="cutting_over"}
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "a cut-over has not ended: writes fail here and at the source"
+          command: "holdfastctl migrate status"
+          runbook: docs/runbooks/migration.md
+      - alert: HoldfastMigrationUnfinished
+        expr: holdfast:migration{phase="moved"}
+        for: 6h
+        labels: { severity: ticket }
+        annotations:
+          summary: "the cut-over was six hours ago: stop the source's last clients, and finish the migration"
+          command: "holdfastctl migrate status"
+          runbook: docs/runbooks/migration.md
       - alert: HoldfastOverloaded
         expr: sum by (job, cluster_id, priority) (rate(holdfast_requests_rejected_total{reason="overload"}[2m]) * on (job, instance) group_left (cluster_id) holdfast:member) > 0
         for: 5m
@@ -467,8 +513,9 @@ groups:
           summary: "requests of priority {{ $labels.priority }} are rejected for overload"
           command: "journalctl -u holdfast | grep 'member overloaded'"
           runbook: docs/operate/overload.md#requests-are-rejected
+      # Writes to a prefix that has moved to another cluster stay off.
       - alert: HoldfastSwitchOff
-        expr: max by (job, cluster_id, feature) (holdfast_switches_off * on (job, instance) group_left (cluster_id) holdfast:member) > 0
+        expr: max by (job, cluster_id, feature) (holdfast_switches_off{feature!="prefix-writes"} * on (job, instance) group_left (cluster_id) holdfast:member) > 0
         for: 6h
         labels: { severity: ticket }
         annotations:

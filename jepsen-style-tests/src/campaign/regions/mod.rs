@@ -1,12 +1,14 @@
-//! Campaigns with a primary and one or two secondaries, in the simulator. Each cluster has a fault plan of its own, and
-//! the object stores fail too.
+//! Campaigns with several clusters, in the simulator. Each cluster has a fault plan of its own, and the object stores
+//! fail too.
 //!
 //! ```text
 //!   switchovers  the usual workloads, while operators switch the primary back and forth, and are interrupted
 //!   forced       the primary is lost, a secondary is promoted by force, and the lost writes are listed
+//!   migration    the usual workloads, while one cluster moves into another
 //! ```
 
 mod forced;
+mod migration;
 mod operator;
 mod switchovers;
 mod writer;
@@ -21,6 +23,7 @@ use madsim::rand::{Rng as _, thread_rng};
 use parking_lot::Mutex;
 
 pub use forced::forced_promotion;
+pub use migration::migration;
 pub use switchovers::switchovers;
 
 use super::Run;
@@ -72,19 +75,33 @@ fn run_campaign(
     adjust: impl Fn(Region, ClusterOptions) -> ClusterOptions + Send + 'static,
     test: impl AsyncFnOnce(RegionsRun<'_>) -> Report + Send + 'static,
 ) -> CampaignResult {
+    let options_of = move |region, options| Regions::options(region, adjust(region, options));
+    run_clusters(plans, mutant, options_of, async move |regions, plans| {
+        regions.init_primary(FIRST).await;
+        let secondaries = regions.all().into_iter().filter(|region| *region != FIRST);
+        join_all(secondaries.map(|region| regions.init_secondary(region, FIRST, Duration::ZERO))).await;
+        test(RegionsRun::new(regions, plans)).await
+    })
+}
+
+/// Starts the nodes of a cluster for each plan, and runs `test`.
+fn run_clusters(
+    plans: Vec<FaultPlan>,
+    mutant: ActiveMutant,
+    options_of: impl Fn(Region, ClusterOptions) -> ClusterOptions + Send + 'static,
+    test: impl AsyncFnOnce(&Regions, Vec<FaultPlan>) -> Report + Send + 'static,
+) -> CampaignResult {
     let (seed, limit) = (plans[0].seed, plans[0].faults + sim::TIME_BESIDES_FAULTS * 2);
     let nodes = plans.iter().map(|plan| plan.cluster.zones.len()).sum();
     let report_slot = Arc::new(Mutex::new(None));
     let inside = Arc::clone(&report_slot);
     let run = sim::try_run(seed, limit, mutant, move |trace| async move {
         let cluster = |(index, plan): (usize, &FaultPlan)| {
-            (plan.clone(), Regions::options(Region(index), adjust(Region(index), ClusterOptions::from(&plan.cluster))))
+            (plan.clone(), options_of(Region(index), ClusterOptions::from(&plan.cluster)))
         };
         let clusters = plans.iter().enumerate().map(cluster).collect();
-        let (mut report, violations) = Regions::run(trace.clone(), clusters, async move |regions| {
-            test(RegionsRun::start(regions, plans).await).await
-        })
-        .await;
+        let (mut report, violations) =
+            Regions::run(trace.clone(), clusters, async move |regions| test(regions, plans).await).await;
         trace.log("the end");
         report.violations.splice(0..0, violations);
         *inside.lock() = Some(report);
@@ -96,10 +113,7 @@ fn run_campaign(
 }
 
 impl<'a> RegionsRun<'a> {
-    async fn start(regions: &'a Regions, plans: Vec<FaultPlan>) -> Self {
-        regions.init_primary(FIRST).await;
-        let secondaries = regions.all().into_iter().filter(|region| *region != FIRST);
-        join_all(secondaries.map(|region| regions.init_secondary(region, FIRST, Duration::ZERO))).await;
+    fn new(regions: &'a Regions, plans: Vec<FaultPlan>) -> Self {
         let mut context = WorkloadContext::new(regions.testbed(FIRST), &plans[0], Timeline::begin());
         context.regions = regions.all().into_iter().map(|region| regions.testbed(region)).collect();
         context.clock_drift_ppm = plans.iter().map(|plan| plan.clock_drift_ppm).max().unwrap_or_default();

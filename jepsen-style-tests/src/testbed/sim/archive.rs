@@ -147,11 +147,15 @@ pub(super) async fn check_campaign(
     let targets: Vec<RestoreTarget> = random.map(RestoreTarget::revision).chain([RestoreTarget::LATEST]).collect();
     // A secondary that has crossed a gap never had the revisions in it.
     let was_secondary = server.member().replication().epoch.is_some();
-    let is_in_imported_gap =
-        |error: &str| was_secondary && ["importing a base", "has skipped it"].iter().any(|text| error.contains(text));
+    // Neither had a cluster those that it has copied in a migration.
+    let cutover = server.member().replication().migration.as_ref().map_or(0, |row| row.cutover_revision);
+    let is_in_imported_gap = |target: RestoreTarget, error: &str| {
+        (was_secondary || revisions.iter().any(|it| *it <= cutover && target == RestoreTarget::revision(*it)))
+            && ["importing a base", "has skipped it"].iter().any(|text| error.contains(text))
+    };
     for target in targets {
         let restored = match copy.restore(target).await {
-            Err(error) if target != RestoreTarget::LATEST && is_in_imported_gap(&error) => continue,
+            Err(error) if target != RestoreTarget::LATEST && is_in_imported_gap(target, &error) => continue,
             restored => restored?,
         };
         let at = restored.revision;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use holdfast_base::env::{CrashPolicy, FaultyDisk, Halt};
 use holdfast_base::rt;
 use holdfast_base::types::{MemberRole, Revision};
+use holdfast_client::Login;
 use holdfast_node::net;
 use holdfast_node::node::io::Io;
 use holdfast_node::node::settings::{ClusterState, Settings};
@@ -26,6 +27,7 @@ use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::NodeId;
 use parking_lot::Mutex;
 
+use super::channels::Session;
 use super::cluster_options::ClusterOptions;
 use super::object_store::{FaultyObjectStore, ObjectStores};
 use super::settings::{Role, settings};
@@ -89,6 +91,7 @@ pub struct SimCluster {
     client: NodeHandle,
     region: Region,
     options: Mutex<ClusterOptions>,
+    session: Mutex<Option<Arc<Session>>>,
     pub(super) trace: Trace,
 }
 
@@ -128,7 +131,14 @@ impl SimCluster {
         let machines =
             (0..options.zones.len()).map(|index| build_machine(options, index, Role::InitialMember)).collect();
         let (machines, region) = (Mutex::new(machines), options.region);
-        Self { machines, client: client(), region, options: Mutex::new(options.clone()), trace }
+        Self {
+            machines,
+            client: client(),
+            region,
+            options: Mutex::new(options.clone()),
+            session: Mutex::default(),
+            trace,
+        }
     }
 
     pub fn region(&self) -> Region {
@@ -224,6 +234,19 @@ impl SimCluster {
     /// In the default region, for use on the client's machine.
     pub fn channel(index: NodeIndex) -> net::Channel {
         Region::default().channel(index)
+    }
+
+    /// For use on the client's machine. Has the login of [`Self::set_login`].
+    pub fn channel_to(&self, index: NodeIndex) -> net::Channel {
+        let channel = self.region.channel(index);
+        match self.session.lock().clone() {
+            Some(session) => session.wrap(channel),
+            None => channel,
+        }
+    }
+
+    pub fn set_login(&self, login: Login) {
+        *self.session.lock() = Some(Session::new(login));
     }
 
     /// In the default region, for use on the client's machine.

@@ -59,8 +59,8 @@ pub async fn remove(cluster: &SimCluster, through: Vec<NodeIndex>, node_index: N
             let Some(member) = members.iter().find(|member| member.peer_ur_ls.contains(&url)) else { return true };
             if cluster.joins() {
                 let request = DecommissionRequest { name: format!("{:x}", member.id) };
-                let region = cluster.region();
-                let decommission = async move { MembersClient::new(region.channel(by)).decommission(request).await };
+                let channel = cluster.channel_to(by);
+                let decommission = async move { MembersClient::new(channel).decommission(request).await };
                 call(cluster, by, move |_| decommission).await;
             } else {
                 let request = MemberRemoveRequest { id: member.id };
@@ -136,8 +136,8 @@ where
     T: Send + 'static,
     F: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send + 'static,
 {
-    let region = cluster.region();
-    let query = async move { rt::timeout(CALL_TIMEOUT, call(ClusterClient::new(region.channel(by)))).await };
+    let channel = cluster.channel_to(by);
+    let query = async move { rt::timeout(CALL_TIMEOUT, call(ClusterClient::new(channel))).await };
     let query = cluster.client().spawn(query);
     Some(query.await.ok()?.ok()?.ok()?.into_inner())
 }

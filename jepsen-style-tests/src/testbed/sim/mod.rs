@@ -13,11 +13,13 @@
 //! The simulation is deterministic: equal seeds give byte-identical traces, in any process.
 
 pub mod archive;
+pub mod channels;
 mod cluster;
 mod cluster_options;
 pub mod corruption;
 mod limits;
 pub mod members;
+pub mod migration;
 mod object_store;
 mod power_loss;
 mod region;

@@ -1,5 +1,5 @@
-//! Several clusters in one simulation. They have no links to each other: they share the clients' machine, and the
-//! object stores with their archives.
+//! Several clusters in one simulation. They share the clients' machine, and the object stores with their archives.
+//! Only in a migration does one call another (`migration/`).
 //!
 //! ```text
 //!   sim   10.0.0.x  --writes-->  s3://sim   --is read by-->  sim1, sim2
@@ -8,7 +8,7 @@
 //!
 //! The states of all clusters are sampled while they run, for `checker/replication.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,7 +40,9 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(400);
 const VIOLATIONS_SHOWN: usize = 5;
 
 pub struct Regions {
-    testbeds: Vec<Arc<SimTestbed>>,
+    pub(super) testbeds: Vec<Arc<SimTestbed>>,
+    /// The clusters that have followed another, or been followed. Only these are compared.
+    replicated: Mutex<BTreeSet<Region>>,
     samples: Mutex<Vec<StateSample>>,
 }
 
@@ -73,7 +75,8 @@ impl Regions {
             let options = ClusterOptions { object_stores: stores.with_own_faults(), ..options };
             SimTestbed::new(SimCluster::start_with(&options, trace.clone(), || client.clone()), &plan, Arc::default())
         };
-        let regions = Arc::new(Self { testbeds: clusters.into_iter().map(start).collect(), samples: Mutex::default() });
+        let testbeds = clusters.into_iter().map(start).collect();
+        let regions = Arc::new(Self { testbeds, replicated: Mutex::default(), samples: Mutex::default() });
         SimTestbed::observe_safety_events(&regions.testbeds);
         let inside = Arc::clone(&regions);
         let sampled = move || async move {
@@ -117,6 +120,7 @@ impl Regions {
 
     /// Waits until it serves, and its own archive can be followed.
     pub async fn init_secondary(&self, region: Region, primary: Region, delay: Duration) {
+        self.replicated.lock().extend([region, primary]);
         let delay_ms = u64::try_from(delay.as_millis()).expect("a short delay");
         let source = Source::Follow(Follow { url: primary.archive_url(), timeline: String::new(), delay_ms });
         members::keep_initializing(self.cluster(region), &InitRequest { source: Some(source), ..Default::default() });
@@ -154,8 +158,7 @@ impl Regions {
         eventually(async || {
             let mut nodes = Vec::new();
             for region in regions {
-                let (data_nodes, members) = (self.cluster(*region).data_nodes(), self.testbed(*region).members());
-                nodes.extend(members.into_iter().filter(|it| data_nodes.contains(it)).map(|node| (*region, node)));
+                nodes.extend(self.testbed(*region).data_members().into_iter().map(|node| (*region, node)));
             }
             let positions: BTreeMap<_, _> =
                 nodes.iter().map(|(region, node)| (region.node_name(*node), self.position(*region, *node))).collect();
@@ -173,7 +176,7 @@ impl Regions {
     async fn keep_sampling<T>(&self) -> T {
         let mut sampled = BTreeMap::new();
         loop {
-            for region in self.all() {
+            for region in self.replicated.lock().clone() {
                 let Some(leader) = self.cluster(region).leader() else { continue };
                 let position = self.position(region, leader);
                 if sampled.insert(region, position) != Some(position) {

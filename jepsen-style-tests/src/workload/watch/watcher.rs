@@ -159,7 +159,7 @@ fn state(kv: &mvccpb::KeyValue) -> Result<KeyState, String> {
 /// Reads all events from each member. All members are equal by then.
 pub async fn watch_full_history(mut client: Client, record: Arc<Mutex<Record>>) {
     for (region, testbed) in client.context().regions.clone().into_iter().enumerate() {
-        for node in testbed.members() {
+        for node in testbed.data_members() {
             let name = node_name(region, node);
             match all_of(client.channel(region, node), format!("all of {name}")).await {
                 Ok(session) => record.lock().last.push(session),

@@ -200,8 +200,12 @@ async fn runbooks_bring_back_the_data() {
     }
 
     (0..3).for_each(|node| machines.lose_disk(node));
-    machines.shell(0, "mv backup.db kubernetes.db");
-    assert!(machines.follow("docs/operate/kubernetes.md").contains("precious"));
+    for node in 0..3 {
+        machines.shell(node, "install -m 644 backup.db /var/lib/holdfast/backup.db");
+        machines.start(node);
+    }
+    machines.shell(0, "holdfastctl init --restore-snapshot /var/lib/holdfast/backup.db --keep-revisions");
+    machines.shell(0, "rm backup.db && holdfastctl --command-timeout 60s get precious");
     assert_eq!(machines.revision().await, saved, "a planned move keeps the revisions");
 
     // `operator/repair/applicable.rs` has such an entry.

@@ -232,6 +232,7 @@ fn operator_rows(peer_url: &str) -> Vec<Row> {
         ("holdfast.v1.Backup", "Status List Verify CreateBase Prune Doctor Drill ReadKeys", Needs::Root),
         ("holdfast.v1.Replication", "Status", Needs::Credentials),
         ("holdfast.v1.Replication", "Demote Decline Promote LostWrites", Needs::Root),
+        ("holdfast.v1.Migration", "Start Status Verify Cutover Abort Finish", Needs::Root),
         ("holdfast.v1.Policy", "SetLimit SetSwitch Get", Needs::Root),
         ("holdfast.v1.Scrub", "Run Last", Needs::Root),
         ("holdfast.v1.Members", "Decommission", Needs::Root),

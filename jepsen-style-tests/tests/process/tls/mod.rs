@@ -1,10 +1,10 @@
 //! TLS with real processes: accepted and rejected certificates, and reloading under load.
 
 mod access_table;
-mod authority;
+pub mod authority;
 mod clients;
 mod expiry;
-mod fixture;
+pub mod fixture;
 mod forms;
 mod invalid_start;
 mod peer_port;

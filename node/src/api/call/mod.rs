@@ -45,6 +45,7 @@ use crate::api::Components;
 use crate::health::Health;
 use crate::member::{Deadline, Member};
 use crate::net;
+use crate::replication::Migrator;
 use crate::requests::{Admission, Reads, Writes};
 use audit_log::AuditLog;
 use authenticator::{Authenticator, Credentials};
@@ -118,6 +119,7 @@ struct Inner {
     admission: Arc<Admission>,
     reads: Arc<Reads>,
     writes: Arc<Writes>,
+    migrator: Arc<Migrator>,
     authenticator: Authenticator,
     audit_log: AuditLog,
     grpc_metrics: GrpcMetrics,
@@ -146,6 +148,7 @@ impl ApiContext {
             admission,
             reads,
             writes,
+            migrator: Arc::clone(options.replicator.migrator()),
             authenticator,
             audit_log: audit,
             grpc_metrics: grpc,
@@ -179,6 +182,10 @@ impl ApiContext {
 
     pub fn writes(&self) -> &Arc<Writes> {
         &self.inner.writes
+    }
+
+    pub fn migrator(&self) -> &Arc<Migrator> {
+        &self.inner.migrator
     }
 
     pub fn raft_metrics(&self) -> &ReplicationMetrics {
@@ -294,9 +301,10 @@ impl RpcMethod {
             result = work(request, call).instrument(call_record.span.clone()) => result.map(R::into),
             status = self.wait_until_cut_off() => Err(status),
         };
-        // Afterwards, because the import may have begun while the read waited.
-        if self.class != MethodClass::Essential {
-            result = self.context.check_not_seeding().and(result);
+        // Afterwards, because the import may have begun while the read waited. Not for a write, which the source
+        // of a migration may have executed.
+        if self.class == MethodClass::Read {
+            result = self.context.check_keys_visible().and(result);
         }
         if result.as_ref().is_err_and(BudgetUsedUp::is_cause_of) {
             result = Err(self.context.admission().reject_by_overload(class.priority()).into());

@@ -7,6 +7,7 @@ use holdfast_base::rt;
 use holdfast_base::types::RequestClass;
 use holdfast_proto::log::Replication;
 use holdfast_proto::metadata::PRIMARY;
+use holdfast_proto::v1::MigrationPhase;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
@@ -18,8 +19,16 @@ use crate::api::grpc_status;
 const REPEATABLE_MS_MAX: u64 = 60_000;
 const ROLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Names the primary.
+/// Names the primary, or the phase of a migration.
 pub fn not_primary(row: &Replication) -> Status {
+    match row.migration_phase() {
+        _ if !row.is_primary() => {}
+        MigrationPhase::Copying => return grpc_status::copying(),
+        MigrationPhase::Following | MigrationPhase::CuttingOver => return grpc_status::needs_cutover(),
+        MigrationPhase::Aborted => return grpc_status::migration_aborted(),
+        MigrationPhase::Failed => return grpc_status::migration_failed(),
+        MigrationPhase::None | MigrationPhase::Moved | MigrationPhase::Finished => {}
+    }
     let (primary, state) = match (row.superseded_by(), row.successor()) {
         (Some(by), _) => (by.primary.as_ref(), "it is superseded by"),
         (None, Some(successor)) => (Some(successor), "the primary is changing to"),
@@ -34,10 +43,25 @@ pub fn not_primary(row: &Replication) -> Status {
     status
 }
 
+impl CallContext {
+    /// Lets the client repeat a write that was not executed, unless another attempt would fail too.
+    pub fn as_unexecuted(&self, status: Status) -> Status {
+        // A lock takes several writes, and an earlier one may have been executed.
+        let is_repeatable = status.code() == Code::Unavailable && self.class != RequestClass::Essential;
+        if is_repeatable { grpc_status::as_not_proposed(status) } else { status }
+    }
+}
+
 impl ApiContext {
     /// For a call that has changed nothing.
     pub fn reject_as_secondary(&self, call: &CallContext) -> Status {
-        let status = not_primary(&self.member().replication());
+        let row = self.member().replication();
+        // The copy has ended just now.
+        let is_served_now = row.forwards() && call.class != RequestClass::Essential;
+        let status = if is_served_now { grpc_status::lagging() } else { not_primary(&row) };
+        if row.is_primary() {
+            return call.as_unexecuted(status);
+        }
         // A lock takes several writes, and an earlier one may have been executed.
         if call.class == RequestClass::Essential { status } else { grpc_status::as_not_proposed(status) }
     }
@@ -46,6 +70,9 @@ impl ApiContext {
     pub async fn key_barrier(&self, call: &CallContext) -> Result<(), Status> {
         self.read_barrier(call).await?;
         self.wait_for_role(call).await?;
+        if self.member().forwards() && Box::pin(self.catch_up_with_source(call)).await? {
+            return Ok(());
+        }
         if mutant_active!(DemotedClusterReads) && self.member().replication().successor().is_some() {
             return Ok(());
         }
@@ -55,14 +82,14 @@ impl ApiContext {
     /// Keeps a write out of the log of a secondary.
     pub async fn require_primary(&self, call: &CallContext) -> Result<(), Status> {
         self.wait_for_role(call).await?;
-        if self.member().check_primary().is_ok() {
+        if self.member().check_writable().is_ok() {
             return Ok(());
         }
         // This member may have yet to apply a promotion.
         if self.member().replica().live_leader().is_some() {
             let _checked_below = Box::pin(self.read_barrier(call)).await;
         }
-        self.member().check_primary().map_err(|_| self.reject_as_secondary(call))
+        self.member().check_writable().map_err(|_| self.reject_as_secondary(call))
     }
 
     /// Delays calls after a start, for as long as one request to the archive may take.
@@ -77,16 +104,21 @@ impl ApiContext {
         Ok(())
     }
 
-    /// Fails while the keys are between two states of the primary.
-    pub fn check_not_seeding(&self) -> Result<(), Status> {
-        match self.member().applier().role.is_seeding() {
-            true => Err(grpc_status::as_not_proposed(grpc_status::seeding())),
-            false => Ok(()),
+    /// Fails during an import, and after a migration that has not moved.
+    pub fn check_keys_visible(&self) -> Result<(), Status> {
+        if !self.member().applier().role.hides_keys() {
+            return Ok(());
         }
+        let row = self.member().replication();
+        Err(match row.is_primary() {
+            true if row.hides_keys() => not_primary(&row),
+            true => grpc_status::lagging(),
+            false => grpc_status::as_not_proposed(grpc_status::seeding()),
+        })
     }
 
     /// Why a cluster that is [`holdfast_base::types::Condition::Detached`] serves no watch.
     pub fn reject_as_detached(&self) -> Status {
-        self.check_not_seeding().err().unwrap_or_else(|| not_primary(&self.member().replication()))
+        self.check_keys_visible().err().unwrap_or_else(|| not_primary(&self.member().replication()))
     }
 }

@@ -273,6 +273,7 @@ impl KvService {
         }
         let (context, class, start_by) = (self.context.clone(), call.class, call.deadline);
         let read = move |view: &CountedView<'_>| {
+            context.check_keys_visible()?;
             context.check_debt(&tenants, &call)?;
             authorize_in(view, &call.caller, &auth::required_access(KeyRequest::Txn(&request)))?;
             let mut response = read_txn(view, &request).or_status()?;

@@ -127,15 +127,19 @@ impl LeaseService {
         let context = &self.context;
         let tenants = context.admission().admit_tenants(call.requester(), Vec::new)?;
         let id = LeaseId(request.id);
-        let term =
-            self.context.unless_leaderless(call.client_kind, self.leases.lease_remaining(id, call.deadline)).await??;
+        let term = match context.lease_at_source(id, call.deadline).await? {
+            Some(term) => term,
+            None => {
+                context.unless_leaderless(call.client_kind, self.leases.lease_remaining(id, call.deadline)).await??
+            }
+        };
         let mut response = LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
         if let Some(term) = term {
             response.ttl = term.remaining_s;
             response.granted_ttl = term.granted_s;
             if request.keys {
                 // The leader may have applied keys that this member has not.
-                self.context.read_barrier(&call).await?;
+                self.context.key_barrier(&call).await?;
                 let context = self.context.clone();
                 // A lease may have any number of keys.
                 let read = move |view: &CountedView<'_>| {
@@ -154,11 +158,14 @@ impl LeaseService {
 
     async fn answer_leases(&self, call: CallContext) -> Result<Reply<LeaseLeasesResponse>, Status> {
         let tenants = self.context.admission().admit_tenants(call.requester(), Vec::new)?;
+        let at_source = self.context.leases_at_source(call.deadline).await?;
         self.context.key_barrier(&call).await?;
         let context = self.context.clone();
         let read = move |view: &CountedView<'_>| {
-            let leases: Vec<_> =
-                lease::leases(view).or_status()?.into_iter().map(|(id, _ttl_s)| LeaseStatus { id: id.0 }).collect();
+            let leases: Vec<_> = match &at_source {
+                Some(ids) => ids.iter().map(|&id| LeaseStatus { id }).collect(),
+                None => lease::leases(view).or_status()?.into_iter().map(|(id, _)| LeaseStatus { id: id.0 }).collect(),
+            };
             let needs: Vec<_> = leases.iter().map(|lease| RequiredAccess::ReadKeysOf(LeaseId(lease.id))).collect();
             authorize_in(view, &call.caller, &needs)?;
             let header = Some(context.member().header()?);
@@ -259,7 +266,10 @@ async fn renew(
     }
     // Read this before renewing: the keys of an expired lease are deleted at a later revision.
     let header = context.member().header()?;
-    let ttls = leases.renew_leases(&ids, call.deadline).await?;
+    let ttls = match context.renew_at_source(&ids, call.deadline).await? {
+        Some(ttls) => ttls,
+        None => leases.renew_leases(&ids, call.deadline).await?,
+    };
     let answers = ids.iter().zip(ttls).map(|(id, ttl)| LeaseKeepAliveResponse { header: Some(header), id: id.0, ttl });
     Ok((answers.collect(), denial))
 }

@@ -318,7 +318,7 @@ impl Maintenance for MaintenanceService {
     async fn snapshot(&self, request: Request<SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         let (call_record, _request) = self.snapshot.open_stream(&request).await?;
         let permit = Arc::clone(&self.snapshot_permits).try_acquire_owned().map_err(|_| grpc_status::overloaded());
-        let permit = self.context.check_not_seeding().and(permit);
+        let permit = self.context.check_keys_visible().and(permit);
         let (permit, resume) = match permit.and_then(|permit| Ok((permit, Resume::from_metadata(request.metadata())?)))
         {
             Ok(admitted) => admitted,

@@ -97,7 +97,7 @@ impl RangeStreamReader {
         } else {
             self.context.key_barrier(&self.call).await?;
         }
-        self.context.check_not_seeding()
+        self.context.check_keys_visible()
     }
 
     /// Reads from this member's state until that is damaged, and the rest from an upstream.

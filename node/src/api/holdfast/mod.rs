@@ -6,6 +6,7 @@ pub(super) mod backup;
 pub(super) mod guarded_kv;
 mod job;
 pub(super) mod members;
+pub(super) mod migration;
 pub(super) mod operations;
 pub(super) mod policy;
 pub(super) mod replication;

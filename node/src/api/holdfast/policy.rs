@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use holdfast_base::metrics::RpcKind::Unary;
 use holdfast_base::rt;
-use holdfast_base::types::Revision;
+use holdfast_base::types::{FeatureLevel, Revision};
 use holdfast_proto::log::outcome::Result as Outcome;
 use holdfast_proto::log::policy_change::Change;
 use holdfast_proto::log::{LimitChange, Policy};
@@ -99,8 +99,20 @@ impl PolicyService {
         match (switch.feature(), &switch.tenant) {
             (Feature::Unspecified, _) => return Err(invalid("unknown switch; see `holdfastctl switch list`")),
             (Feature::Tenant, tenant) => drop(validated_tenant(tenant.as_ref())?),
-            (_, Some(_)) => return Err(invalid("only the switch `tenant` takes a user or a prefix")),
+            (Feature::PrefixWrites, Some(Tenant { tenant: Some(TenantKind::Prefix(prefix)) }))
+                if prefix.len() <= TEXT_BYTES_MAX => {}
+            (Feature::PrefixWrites, _) => {
+                return Err(invalid(&format!("need a prefix of up to {TEXT_BYTES_MAX} bytes")));
+            }
+            (_, Some(_)) => {
+                return Err(invalid("only the switches `tenant` and `prefix-writes` take a user or a prefix"));
+            }
             (_, None) => {}
+        }
+        if switch.feature() != Feature::PrefixWrites {
+            switch.id = 0;
+        } else if self.context.member().feature_level()? < FeatureLevel::REPLICATION {
+            return Err(grpc_status::feature_level_unsupported());
         }
         let is_valid = |text: &str| !text.trim().is_empty() && text.len() <= TEXT_BYTES_MAX;
         if !(is_on || is_valid(&switch.author) && is_valid(&switch.reason)) {

@@ -64,7 +64,7 @@ impl TopologyService {
             header,
             zone,
             feature_level,
-            is_secondary: member.check_primary().is_err(),
+            is_secondary: !row.is_primary(),
             origin,
             epoch,
             fork_revision,
@@ -116,7 +116,7 @@ impl TopologyService {
         let found = context.health().topology(deadline, |by| context.reads().read_barrier(by)).await;
         let (assessment, mut local) = (found.assessment, self.certificate_problems());
         local.extend(self.archiver.iter().flat_map(Archiver::problems));
-        local.extend(self.replicator.problems());
+        local.extend(self.replicator.problems().into_iter().chain(context.migrator().problem()));
         local.extend(self.peer_port_problem().into_iter().chain(self.token_problem()));
         let shared = assessment.outage().into_iter().chain(found.warnings.clone());
         // The peers of a member that a game day has cut off do not know the reason.
@@ -124,7 +124,8 @@ impl TopologyService {
         let problems = shared.map(to_wire).chain(local.iter().map(|it| problem_to_wire(it.clone(), true)));
         let alarms: BTreeSet<_> =
             context.member().alarms().iter().flatten().map(|alarm| alarm.alarm().as_str_name()).collect();
-        let has_role = *context.member().replication() != Default::default();
+        let replication = context.member().replication();
+        let has_role = replication.epoch.is_some() || replication.following.is_some();
         let topology = TopologyResponse {
             header: Some(context.member().header()?),
             members: found.members.into_iter().map(member_to_wire).collect(),
@@ -133,12 +134,14 @@ impl TopologyService {
             problems: Vec::new(),
             spare_voters: to_u32(assessment.spare_voters),
             availability: availability_to_wire(assessment.availability) as i32,
-            summary: assessment.summary_for(context.member().check_primary().is_ok()),
+            summary: assessment.summary_for(context.member().check_writable().is_ok()),
             voters: to_u32(assessment.voters),
             voters_up: to_u32(assessment.voters_up),
             quorum: to_u32(assessment.quorum),
             feature_level: context.member().feature_level()?.0,
             replication: has_role.then(|| self.replicator.status()).transpose()?,
+            migration_phase: replication.migration_phase().into(),
+            is_migration_stalled: context.migrator().is_stalled(),
             has_read_quorum: found.has_read_quorum,
             alarms: alarms.into_iter().map(str::to_owned).collect(),
             preferred_leader_zones: context.member().placement().leader_zones.clone(),

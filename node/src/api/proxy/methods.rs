@@ -33,6 +33,7 @@ pub(super) fn kind_of(path: &str) -> Option<MethodKind> {
         ("etcdserverpb.KV", "Put" | "DeleteRange")
         | ("etcdserverpb.Lease", "LeaseGrant" | "LeaseRevoke")
         | ("holdfast.v1.GuardedKv", _) => MethodKind::Write,
+        ("holdfast.v1.Migration", "Status") => return None,
         (
             "etcdserverpb.KV"
             | "etcdserverpb.Auth"
@@ -40,6 +41,7 @@ pub(super) fn kind_of(path: &str) -> Option<MethodKind> {
             | "v3lockpb.Lock"
             | "v3electionpb.Election"
             | "holdfast.v1.Members"
+            | "holdfast.v1.Migration"
             | "holdfast.v1.Policy",
             _,
         ) => MethodKind::Compound,
@@ -65,22 +67,14 @@ mod tests {
 
     #[test]
     fn all_calls_about_data_are_passed_on() {
-        let local = [
-            "Maintenance",
-            "Topology",
-            "Upgrade",
-            "Tokens",
-            "Scrub",
-            "Backup",
-            "Health",
-            "Operations",
-            "Replication",
-            "Migration",
-        ];
+        let local =
+            ["Maintenance", "Topology", "Upgrade", "Tokens", "Scrub", "Backup", "Health", "Operations", "Replication"];
         for service in DescriptorPool::decode(holdfast_proto::CLIENT_DESCRIPTORS).unwrap().services() {
             for method in service.methods().filter(|method| method.name() != "FindRevision") {
                 let path = format!("/{}/{}", service.full_name(), method.name());
-                let is_local = method.is_client_streaming() || local.contains(&service.name());
+                let is_local = method.is_client_streaming()
+                    || local.contains(&service.name())
+                    || path.ends_with("Migration/Status");
                 assert_eq!(kind_of(&path).is_none(), is_local, "{path}");
             }
         }

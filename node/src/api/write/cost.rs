@@ -38,10 +38,14 @@ use tonic::Status;
 use crate::api::call::authenticator::authorize_in;
 use crate::api::call::{ApiContext, CallContext};
 use crate::api::grpc_status::{self, OrStatus as _};
+use crate::member::Member;
 use crate::requests::{SMALL_RANGE_ROWS_MAX, Tenants};
 
 /// Values that one command may keep or return with any setting.
 const LOWEST_VALUE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// Together below the size of a revision that a migration follows.
+const FORWARDED_KEYS_MAX: u64 = 100_000;
+const FORWARDED_VALUE_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// A value is in memory about this often until it is flushed.
 const VALUE_COPIES: u64 = 4;
 /// So many single keys are no large range, whatever their values.
@@ -109,7 +113,7 @@ impl WriteCost {
             is_limited && matches!(command.request, Some(Request::Txn(_))) && context.large_txns().is_busy();
         let rated = tenants.filter(|tenants| tenants.has_byte_rate());
         let mut rows = Footprint::of(command, switch.is_some() || takes_turns);
-        let (estimate, most) = (rows.estimate(counts, limits), CostLimits::of(limits));
+        let (estimate, most) = (rows.estimate(counts, limits), CostLimits::of(context.member()));
 
         // Drops what cannot exceed a limit.
         let may_keep_too_much = rows.kept_bytes_bound(limits) > most.value_bytes;
@@ -170,7 +174,7 @@ async fn try_write(
         if authorize_in(view, &caller, &needs).is_err() || keyed.as_ref().is_some_and(is_repetition) {
             return Ok(Measured::default());
         }
-        rows.measure(view, shared.member().key_counts(), CostLimits::of(shared.member().limits()))
+        rows.measure(view, shared.member().key_counts(), CostLimits::of(shared.member()))
     };
     let waits = guards_memory && call.class.priority() != Priority::P0;
     let class = if waits { RequestClass::Continuation } else { call.class };
@@ -290,7 +294,15 @@ impl Footprint {
 }
 
 impl CostLimits {
-    fn of(limits: &Limits) -> Self {
+    fn of(member: &Member) -> Self {
+        let limits = member.limits();
+        // A larger revision of a migration's source would cause a new copy.
+        if member.forwards() {
+            return Self {
+                keys: limits.delete_keys_max.min(FORWARDED_KEYS_MAX),
+                value_bytes: FORWARDED_VALUE_BYTES_MAX,
+            };
+        }
         let value_bytes = (deletion_bytes(limits.delete_keys_max) / VALUE_COPIES).max(LOWEST_VALUE_BYTES_MAX);
         Self { keys: limits.delete_keys_max, value_bytes }
     }

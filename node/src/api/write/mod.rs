@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   permissions -> limits and switches of tenants -> cost.rs -> requests/writes/ -> deferred_ranges.rs
-//!                  (release.rs: what passes them)
+//!                  (release.rs: what passes them)       '----> forward.rs: the source of a migration
 //! ```
 //!
 //! A limit that depends on this member's settings or load is checked before the proposal, because apply must give the
@@ -10,6 +10,7 @@
 
 mod cost;
 pub(super) mod deferred_ranges;
+mod forward;
 mod release;
 
 use holdfast_base::metrics::RejectionReason;
@@ -74,6 +75,12 @@ impl ApiContext {
             command.idempotency = Some(keyed.to_wire(command.guard.as_ref()));
         }
         let cost = WriteCost::check(self, &command, tenants.as_ref(), call).await?;
+        if self.member().forwards()
+            && (tenants.is_some() || matches!(command.request, Some(Request::Compact(_))))
+            && let Some(outcome) = Box::pin(self.forward(&command, call)).await?
+        {
+            return answer_of(outcome).ok_or_else(grpc_status::unexpected_outcome);
+        }
         match self.execute(command, cost, tenants, call).await? {
             Some(Outcome::Rejection(rejection)) if rejection.reason() == Reason::NotPrimary => {
                 Err(self.reject_as_secondary(call))

@@ -96,7 +96,7 @@ fn due_tasks(knowledge: &ArchiveState, settings: &ArchiveSettings, applied: u64)
 
 impl Archiver {
     fn due_tasks(&self) -> Vec<Task> {
-        if self.switched_off().is_some() || self.member().replication().seeding().is_some() {
+        if self.switched_off().is_some() || self.member().replication().is_importing() {
             return Vec::new();
         }
         let applied = self.member().replica().applied().index;

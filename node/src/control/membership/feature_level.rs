@@ -34,7 +34,7 @@ impl Membership {
             let level = self.member.applied_members().map_or(FeatureLevel::default(), |members| lowest_level(&members));
             if level > FeatureLevel::default() {
                 // A secondary has the level of its primary.
-                let is_secondary = self.member.check_primary().is_err();
+                let is_secondary = !self.member.replication().is_primary();
                 if is_secondary || self.member.feature_level().is_ok_and(|current| current >= level) {
                     return;
                 }

@@ -38,6 +38,7 @@ remedies! {
     LOG_CORRUPT "dmesg | tail" "docs/runbooks/raft-log-corrupt.md"
     MEMBER_DOWN "systemctl status holdfast" "docs/runbooks/member-down.md"
     MEMBERSHIP "holdfastctl member list" "docs/operate/members.md#adding-a-member"
+    MIGRATION "holdfastctl migrate status" "docs/runbooks/migration.md"
     NO_LEADER "journalctl -u holdfast | grep 'peer unreachable'" "docs/runbooks/peer-unreachable.md"
     NO_PRIMARY "holdfastctl replication status" "docs/runbooks/no-primary.md"
     NO_QUORUM "holdfastctl topology" "docs/runbooks/quorum-loss.md"

@@ -4,6 +4,7 @@
 
 mod http2_preface;
 
+pub(super) mod page;
 pub(super) mod resolve;
 
 use std::future::Future;
@@ -41,7 +42,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 impl Traffic {
     fn windows(self) -> Windows {
         match self {
-            Self::Prompt | Self::Bulk => Windows::MEMBERS,
+            Self::Prompt | Self::Bulk | Self::Source => Windows::MEMBERS,
             Self::Proxied => Windows::PROXIED,
         }
     }
@@ -50,7 +51,7 @@ impl Traffic {
     fn keep_alive_timeout(self) -> Duration {
         match self {
             Self::Prompt | Self::Proxied => Duration::from_secs(5),
-            Self::Bulk => Duration::from_secs(60),
+            Self::Bulk | Self::Source => Duration::from_secs(60),
         }
     }
 
@@ -60,7 +61,7 @@ impl Traffic {
     fn unacknowledged_max(self) -> Duration {
         match self {
             Self::Prompt | Self::Proxied => Duration::from_secs(5),
-            Self::Bulk => Duration::from_secs(30),
+            Self::Bulk | Self::Source => Duration::from_secs(30),
         }
     }
 }
@@ -76,9 +77,9 @@ pub fn connect_for(traffic: Traffic, url: &str, dialer: &Dialer) -> Result<Chann
         .map_err(|error| Status::invalid_argument(format!("{url}: {error}")))?
         .initial_stream_window_size(traffic.windows().stream_bytes)
         .initial_connection_window_size(traffic.windows().connection_bytes)
-        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL * if traffic == Traffic::Source { 4 } else { 1 })
         .keep_alive_timeout(traffic.keep_alive_timeout())
-        .keep_alive_while_idle(true)
+        .keep_alive_while_idle(traffic != Traffic::Source)
         // The library counts late responses to cancelled calls, and closes a connection after 1024 in its lifetime.
         .http2_max_local_error_reset_streams(None);
     let channel = endpoint.connect_with_connector_lazy(connector(endpoint.uri(), dialer, traffic)?);

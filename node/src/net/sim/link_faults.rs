@@ -21,8 +21,10 @@ const RETRANSMIT: Duration = Duration::from_millis(200);
 const LOSSES_MAX: u32 = 5;
 /// Maximum delay of a duplicate.
 const DUPLICATE_DELAY_MS_MAX: u64 = 1_000;
-/// Unary calls that must tolerate repetition.
-const IDEMPOTENT_CALLS: [&str; 4] = [
+/// Unary calls that must tolerate repetition. The first two raise and lift the fences of a migration.
+const IDEMPOTENT_CALLS: [&str; 6] = [
+    "/etcdserverpb.Maintenance/Alarm",
+    "/holdfast.v1.Policy/SetSwitch",
     "/holdfast.peer.v1.Raft/Append",
     "/holdfast.peer.v1.Raft/Vote",
     "/holdfast.peer.v1.Raft/PreVote",

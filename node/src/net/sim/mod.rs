@@ -214,6 +214,10 @@ pub fn connect_for(_traffic: Traffic, url: &str, dialer: &Dialer) -> Result<Chan
     connect(url, dialer)
 }
 
+pub async fn get_page(url: &str, _dialer: &Dialer) -> Result<String, String> {
+    Err(format!("{url}: simulated links carry only gRPC"))
+}
+
 /// Simulated members have addresses, not names.
 #[derive(Clone, Debug, Default)]
 pub struct Resolver;

@@ -95,6 +95,11 @@ fn begin_cluster(
         // The last one has the reason if the restore is incomplete.
         warnings.insert(0, warning);
     }
+    if role.is_migrating() {
+        let warning = "the state is from before the cut-over of a migration, but the restored cluster accepts writes; \
+                       do not start it while the source does too: see docs/runbooks/migration.md";
+        warnings.insert(0, warning.to_owned());
+    }
     state::begin_cluster(&*engine, (BOOTSTRAP_LOG_ID, &cluster.membership()))?;
     plan.revisions.store(&*engine, revision)?;
     state::set_parent_timeline(&*engine, timeline, revision)?;

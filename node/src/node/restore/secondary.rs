@@ -111,7 +111,7 @@ fn first_row(view: &dyn View, source: ReplicatedCluster) -> Result<Replication, 
     let (row, level) = (state::follower_of(view, source.clone())?, storage::feature_level(view)?);
     let obstacle = if let Some(primary) = row.superseded_by().and_then(|by| by.primary.as_ref()) {
         format!("{source} is superseded; follow {primary} at {}", primary.archive_url)
-    } else if row.seeding().is_some() {
+    } else if row.is_importing() {
         format!("{source} is a secondary that imports a base; follow its primary")
     } else if level < FeatureLevel::REPLICATION {
         format!("{source} has feature level {level}; upgrade it, and run `holdfastctl upgrade finish` there")

@@ -173,7 +173,7 @@ impl ScrubPass {
         let view = engine.view();
         let mut bounds = RevisionBounds::load(&*view)?;
         // An import may add to the newest revision.
-        if holdfast_store::state::replication(&*view)?.seeding().is_some() {
+        if holdfast_store::state::replication(&*view)?.is_importing() {
             bounds.revision = Revision(bounds.revision.0 - 1).max(bounds.oldest());
         }
         let compacted = compacted.max(bounds.oldest());

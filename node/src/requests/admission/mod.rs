@@ -23,6 +23,7 @@ use holdfast_base::metrics::RejectionReason;
 use holdfast_base::rt;
 use holdfast_base::types::{KeyRange, Priority, RequestClass};
 use holdfast_proto::log::Policy;
+use holdfast_proto::v1::switch::Feature;
 use holdfast_proto::v1::{LimitStatus, Switch};
 use holdfast_store::auth::{self, Caller, RequiredAccess};
 use holdfast_store::policy::{self, describe_switch, describe_tenant, is_of_tenant, tenant_of};
@@ -127,13 +128,14 @@ impl Admission {
         let needs = needs();
         let keys: Vec<&KeyRange> = needs.iter().filter_map(RequiredAccess::keys).collect();
         let matches = |tenant, keys: &[&KeyRange]| is_of_tenant(tenant, caller.name(), keys);
-        let tenants = policy.switches_off.iter().map(|switch| switch.tenant.as_ref());
+        let switches = || policy.switches_off.iter().filter(|switch| switch.feature() == Feature::Tenant);
+        let tenants = switches().map(|switch| switch.tenant.as_ref());
         let is_affected = tenants.chain(policy.limits.iter().map(tenant_of)).any(|tenant| matches(tenant, &keys));
         // A caller without permission must not use up the rates of a prefix, nor read the reason of its switch.
         let keys = if is_affected && self.is_permitted(caller, &needs)? { &keys[..] } else { &[] };
         // The user root must be able to look at the keys, and to delete them.
         let switched_keys = if caller.name() == auth::ROOT { &[] } else { keys };
-        if let Some(switch) = policy.switches_off.iter().find(|switch| matches(switch.tenant.as_ref(), switched_keys)) {
+        if let Some(switch) = switches().find(|switch| matches(switch.tenant.as_ref(), switched_keys)) {
             return Err(RequestError::SwitchedOff { switch: describe_switch(switch) });
         }
         let positions = (0..policy.limits.len()).filter(|&at| matches(tenant_of(&policy.limits[at]), keys));

@@ -21,6 +21,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 	"go.uber.org/zap"
+
+	. "holdfast/compat/etcd/harness"
 )
 
 const (
@@ -32,19 +34,8 @@ const (
 	sessionTTL = 30
 )
 
-func must[T any](value T, err error) T {
-	check(err)
-	return value
-}
-
-func check(err error) {
-	if err != nil {
-		log.Fatal(err)
-	}
-}
-
 func connect() *clientv3.Client {
-	return must(clientv3.New(clientv3.Config{Endpoints: []string{flag.Arg(0)}, Logger: zap.NewNop()}))
+	return Must(clientv3.New(clientv3.Config{Endpoints: []string{flag.Arg(0)}, Logger: zap.NewNop()}))
 }
 
 // write uses each key once, whatever the outcome.
@@ -70,14 +61,14 @@ func writeUntilEnd(prefix string, guards ...clientv3.Cmp) {
 	for number := range writers {
 		running.Go(func() { write(fmt.Sprintf("%s%d/", prefix, number), guards, &stop) })
 	}
-	must(io.Copy(io.Discard, os.Stdin))
+	Must(io.Copy(io.Discard, os.Stdin))
 	time.AfterFunc(endTimeout, func() { log.Fatalf("no end after %v", endTimeout) })
 	stop.Store(true)
 	running.Wait()
 }
 
 func newMutex() *concurrency.Mutex {
-	session := must(concurrency.NewSession(connect(), concurrency.WithTTL(sessionTTL)))
+	session := Must(concurrency.NewSession(connect(), concurrency.WithTTL(sessionTTL)))
 	go func() {
 		<-session.Done()
 		log.Fatal("a session has ended")
@@ -87,7 +78,7 @@ func newMutex() *concurrency.Mutex {
 
 func printEvents(watch clientv3.WatchChan, lastKey string) {
 	for response := range watch {
-		check(response.Err())
+		Check(response.Err())
 		for _, event := range response.Events {
 			fmt.Println("event", string(event.Kv.Key), event.Kv.ModRevision)
 			if string(event.Kv.Key) == lastKey {
@@ -100,11 +91,11 @@ func printEvents(watch clientv3.WatchChan, lastKey string) {
 
 func writeWithSessions(prefix string) {
 	ctx, client, holder, waiter := context.Background(), connect(), newMutex(), newMutex()
-	check(holder.Lock(ctx))
+	Check(holder.Lock(ctx))
 	var isReleased atomic.Bool
 	var running sync.WaitGroup
 	running.Go(func() {
-		check(waiter.Lock(ctx))
+		Check(waiter.Lock(ctx))
 		if !isReleased.Load() {
 			log.Fatal("the lock has two holders")
 		}
@@ -114,9 +105,9 @@ func writeWithSessions(prefix string) {
 
 	writeUntilEnd(prefix, holder.IsOwner())
 
-	must(client.Put(ctx, prefix+"last", ""))
+	Must(client.Put(ctx, prefix+"last", ""))
 	isReleased.Store(true)
-	check(holder.Unlock(ctx))
+	Check(holder.Unlock(ctx))
 	running.Wait()
 }
 

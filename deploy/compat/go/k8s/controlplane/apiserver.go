@@ -13,10 +13,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/client-go/kubernetes"
+	"k8s.io/client-go/metadata"
 	"k8s.io/client-go/rest"
 
 	"holdfast/compat/k8s/testserver"
@@ -69,12 +74,15 @@ func NewCredentials(folder string) (Credentials, error) {
 type APIServer struct {
 	Config     *rest.Config
 	Kubeconfig string
-	// The endpoints of its storage. A change takes effect at the next start.
-	Storage []string
-	binary  string
-	folder  string
-	flags   []string
-	process *exec.Cmd
+	// The endpoints of its storage, and --etcd-servers-overrides. A change takes effect at the next start.
+	Storage   []string
+	Overrides string
+	binary    string
+	folder    string
+	flags     []string
+	process   *exec.Cmd
+	// Counts the beginnings and the ends of restarts, so it is odd during one.
+	restartEdges atomic.Int64
 }
 
 // NewAPIServer describes an API server that stores its objects in a cluster with the given endpoints.
@@ -105,6 +113,8 @@ func NewAPIServer(binary, folder string, files Credentials, storage []string) (*
 	}
 	server.flags = []string{
 		"--etcd-compaction-interval", "30s",
+		// Events are the objects with leases. They expire during a test.
+		"--event-ttl", "30s",
 		"--bind-address", "127.0.0.1",
 		"--advertise-address", "127.0.0.1",
 		"--secure-port", fmt.Sprint(port),
@@ -123,6 +133,9 @@ func NewAPIServer(binary, folder string, files Credentials, storage []string) (*
 // Start starts the server and waits until it is ready.
 func (s *APIServer) Start(ctx context.Context) error {
 	flags := append([]string{"--etcd-servers", strings.Join(s.Storage, ",")}, s.flags...)
+	if s.Overrides != "" {
+		flags = append(flags, "--etcd-servers-overrides", s.Overrides)
+	}
 	process, err := startProcess(s.binary, filepath.Join(s.folder, "log"), flags...)
 	if err != nil {
 		return err
@@ -145,6 +158,44 @@ func (s *APIServer) Start(ctx context.Context) error {
 		}
 	}
 	return fmt.Errorf("API server not ready after %s: see the log in %s", apiServerTimeout, s.folder)
+}
+
+// Restart kills the server and starts it. The restart lasts until the server also serves the custom resource, whose
+// cache it fills only at the first request.
+func (s *APIServer) Restart(ctx context.Context) error {
+	s.restartEdges.Add(1)
+	defer s.restartEdges.Add(1)
+	s.Stop()
+	if err := s.Start(ctx); err != nil {
+		return err
+	}
+	return s.WaitForCache(ctx)
+}
+
+// WaitForCache returns when the watch cache of the custom resource is filled: until then it rejects watches.
+func (s *APIServer) WaitForCache(ctx context.Context) error {
+	objects := metadata.NewForConfigOrDie(s.Config).Resource(widgets).Namespace(migratedNamespace)
+	return eventually(ctx, apiServerTimeout, func() error {
+		watch, err := objects.Watch(ctx, metav1.ListOptions{ResourceVersion: "0"})
+		if err == nil {
+			watch.Stop()
+		}
+		return err
+	})
+}
+
+func (s *APIServer) IsRestarting() bool { return s.restartEdges.Load()%2 == 1 }
+
+// Metrics returns the value of each series, by its name and labels.
+func (s *APIServer) Metrics(ctx context.Context) (map[string]float64, error) {
+	text, err := kubernetes.NewForConfigOrDie(s.Config).RESTClient().Get().AbsPath("/metrics").DoRaw(ctx)
+	values := map[string]float64{}
+	for line := range strings.Lines(string(text)) {
+		if at := strings.LastIndexByte(line, ' '); at > 0 && line[0] != '#' {
+			values[line[:at]], _ = strconv.ParseFloat(strings.TrimSpace(line[at:]), 64)
+		}
+	}
+	return values, err
 }
 
 // Stop kills the server and waits until it has exited.

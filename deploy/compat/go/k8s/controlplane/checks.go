@@ -7,6 +7,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/metadata"
 )
@@ -18,11 +19,12 @@ const freshNamespace = "fresh"
 
 // listVersions returns the resource version of each object. It lists them in pages of one revision, or at once if the
 // limit is 0.
-func listVersions(ctx context.Context, client metadata.Interface, limit int64) (map[string]string, error) {
+func listVersions(ctx context.Context, client metadata.Interface, resource schema.GroupVersionResource, limit int64) (
+	map[string]string, error) {
 	versions := map[string]string{}
 	options := metav1.ListOptions{Limit: limit}
 	for {
-		page, err := client.Resource(widgets).List(ctx, options)
+		page, err := client.Resource(resource).List(ctx, options)
 		if err != nil {
 			return nil, err
 		}
@@ -77,6 +79,19 @@ func checkWorkload(ctx context.Context, workload *Workload, found map[string]str
 		return fmt.Errorf("wrong shared counter: %d after %d increments and %d with unknown outcome", total, least, unknown)
 	}
 	return nil
+}
+
+// eventually repeats a check until it succeeds, and returns its last error after the timeout.
+func eventually(ctx context.Context, timeout time.Duration, check func() error) error {
+	for deadline := time.Now().Add(timeout); ; time.Sleep(500 * time.Millisecond) {
+		err := check()
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		if err == nil || time.Now().After(deadline) {
+			return err
+		}
+	}
 }
 
 // checkMirror waits until the state that results from the events of a watch equals the list.

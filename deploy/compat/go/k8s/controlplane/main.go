@@ -1,9 +1,10 @@
-// Command controlplane runs two API servers of Kubernetes on a cluster of three members, and one of these tests:
+// Command controlplane runs API servers of Kubernetes on a cluster of three members, and one of these tests:
 //
 //   - objects: while many custom resources are written, the leader is killed, the history is compacted, and all members
 //     and an API server are restarted. Then lists, watches and all members must contain every acknowledged write.
 //   - pods: a deployment grows, is replaced and deleted on simulated nodes, while members fail.
-//   - migration: the data of an API server is migrated from etcd to Holdfast and back, with snapshots.
+//   - migration: a control plane moves from etcd to Holdfast while pods are created, and then its pods to a second cluster.
+//     No request may fail, and a cut-over may cause no relist. At the end it goes back to etcd, with a snapshot.
 package main
 
 import (
@@ -25,7 +26,11 @@ import (
 	"holdfast/compat/k8s/testserver"
 )
 
-const members = 3
+const (
+	members = 3
+	// The names of the servers in the folder of the binaries.
+	holdfastProgram, etcdProgram = "etcd", "etcd-original"
+)
 
 type controlPlane struct {
 	folder   string
@@ -35,16 +40,16 @@ type controlPlane struct {
 	credentials Credentials
 	cluster     *testserver.Cluster
 	etcd        *clientv3.Client
-	servers     [2]*APIServer
-	clients     [2]dynamic.Interface
-	metadata    [2]metadata.Interface
+	servers     []*APIServer
+	clients     []dynamic.Interface
+	metadata    []metadata.Interface
 	kubectl     *Kubectl
 }
 
 func main() {
 	test := flag.String("test", "objects", "the test: objects, pods or migration")
 	binaries := flag.String("binaries", "", "the folder with kube-apiserver, kubectl and the server, called etcd. For pods, "+
-		"also kube-controller-manager and kube-scheduler; for migration, holdfast, etcdutl and, as etcd-original, etcd")
+		"also kube-controller-manager and kube-scheduler; for migration, also holdfastctl, etcdutl and, as etcd-original, etcd")
 	count := flag.Int("count", 0, "number of objects or pods")
 	limit := flag.Duration("limit", time.Hour, "time limit")
 	flag.Parse()
@@ -77,26 +82,32 @@ func logTo(path string) error {
 
 func run(ctx context.Context, test, folder, binaries string, count int) error {
 	plane := &controlPlane{folder: folder, binaries: binaries, started: time.Now()}
-	tests := map[string]func(context.Context, int) error{"objects": plane.runObjects, "pods": plane.runPods}
-	if test == "migration" {
-		return migrate(ctx, folder, binaries)
+	tests := map[string]struct {
+		run     func(context.Context, int) error
+		store   string
+		servers int
+	}{
+		"objects":   {plane.runObjects, holdfastProgram, 2},
+		"pods":      {plane.runPods, holdfastProgram, 2},
+		"migration": {plane.runMigration, etcdProgram, 3},
 	}
-	if tests[test] == nil {
+	chosen, ok := tests[test]
+	if !ok {
 		return fmt.Errorf("unknown test: %s", test)
 	}
 	defer plane.stop()
-	if err := plane.start(ctx); err != nil {
+	if err := plane.start(ctx, chosen.store, chosen.servers); err != nil {
 		return err
 	}
-	return tests[test](ctx, count)
+	return chosen.run(ctx, count)
 }
 
 func (p *controlPlane) report(format string, values ...any) {
 	fmt.Printf("%4.0f s  %s\n", time.Since(p.started).Seconds(), fmt.Sprintf(format, values...))
 }
 
-func (p *controlPlane) start(ctx context.Context) error {
-	p.cluster = testserver.NewCluster(filepath.Join(p.binaries, "etcd"), p.folder, "http", members)
+func (p *controlPlane) start(ctx context.Context, store string, servers int) error {
+	p.cluster = testserver.NewCluster(filepath.Join(p.binaries, store), p.folder, "http", members)
 	err := p.cluster.StartAll(nil)
 	if err != nil {
 		return err
@@ -104,23 +115,19 @@ func (p *controlPlane) start(ctx context.Context) error {
 	if p.credentials, err = NewCredentials(p.folder); err != nil {
 		return err
 	}
-	p.etcd, err = clientv3.New(clientv3.Config{Endpoints: p.cluster.Endpoints(), Logger: zap.NewNop()})
-	if err != nil {
+	if p.etcd, err = connect(p.cluster.Endpoints()); err != nil {
 		return err
 	}
-	for i := range p.servers {
+	for i := range servers {
 		binary, folder := filepath.Join(p.binaries, "kube-apiserver"), filepath.Join(p.folder, fmt.Sprintf("apiserver%d", i))
-		p.servers[i], err = NewAPIServer(binary, folder, p.credentials, p.cluster.Endpoints())
+		server, err := NewAPIServer(binary, folder, p.credentials, p.cluster.Endpoints())
 		if err != nil {
 			return err
 		}
-		if err := p.servers[i].Start(ctx); err != nil {
-			return err
-		}
-		if p.clients[i], err = dynamic.NewForConfig(p.servers[i].Config); err != nil {
-			return err
-		}
-		if p.metadata[i], err = metadata.NewForConfig(p.servers[i].Config); err != nil {
+		p.servers = append(p.servers, server)
+		p.clients = append(p.clients, dynamic.NewForConfigOrDie(server.Config))
+		p.metadata = append(p.metadata, metadata.NewForConfigOrDie(server.Config))
+		if err := server.Start(ctx); err != nil {
 			return err
 		}
 	}
@@ -133,11 +140,13 @@ func (p *controlPlane) start(ctx context.Context) error {
 	return nil
 }
 
+func connect(endpoints []string) (*clientv3.Client, error) {
+	return clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()})
+}
+
 func (p *controlPlane) stop() {
 	for _, server := range p.servers {
-		if server != nil {
-			server.Stop()
-		}
+		server.Stop()
 	}
 	if p.cluster != nil {
 		p.cluster.Close()
@@ -156,7 +165,7 @@ func (p *controlPlane) runObjects(ctx context.Context, objects int) error {
 	p.report("kubectl: create, apply with two owners, watch, patch, delete")
 
 	workload := NewWorkload(p.clients[0], objects)
-	mirrors := [2]*Mirror{NewMirror(ctx, p.metadata[0]), NewMirror(ctx, p.metadata[1])}
+	mirrors := [2]*Mirror{NewMirror(ctx, p.metadata[0], widgets), NewMirror(ctx, p.metadata[1], widgets)}
 	written := make(chan error, 1)
 	began := time.Now()
 	go func() { written <- workload.Run(ctx) }()
@@ -185,7 +194,7 @@ func (p *controlPlane) runObjects(ctx context.Context, objects int) error {
 }
 
 func (p *controlPlane) check(ctx context.Context, workload *Workload, mirrors [2]*Mirror) error {
-	listed, err := listVersions(ctx, p.metadata[0], 500)
+	listed, err := listVersions(ctx, p.metadata[0], widgets, 500)
 	if err != nil {
 		return err
 	}
@@ -194,7 +203,7 @@ func (p *controlPlane) check(ctx context.Context, workload *Workload, mirrors [2
 	}
 	p.report("list: contains all acknowledged writes with their resource versions")
 	for i, mirror := range mirrors {
-		cached, err := listVersions(ctx, p.metadata[i], 0)
+		cached, err := listVersions(ctx, p.metadata[i], widgets, 0)
 		if err != nil {
 			return err
 		}

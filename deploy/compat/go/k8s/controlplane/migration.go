@@ -2,192 +2,293 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/client-go/dynamic"
-	"k8s.io/client-go/metadata"
+	"k8s.io/client-go/rest"
 
 	"holdfast/compat/k8s/testserver"
 )
 
 const (
 	migratedNamespace = "migrated"
-	// Number of objects that are created on each server.
-	migratedObjects = 500
-	// The keys of custom resources.
-	widgetKeys = "/registry/compat.example.com/widgets/"
+	podKeys           = "/registry/pods/"
 )
 
-// target is a server that the data is migrated to: its binary, and the tool that restores a snapshot for it.
-type target struct{ name, binary, tool string }
+// store is a cluster and a client of it.
+type store struct {
+	*testserver.Cluster
+	client *clientv3.Client
+}
 
-// migrate migrates the objects of an API server from etcd to Holdfast and back, as described in docs/operate/kubernetes.md.
-// After each migration the history must be readable, the API server must return all objects with their resource
-// versions, and a client that has followed them since the beginning must still see every change.
-func migrate(ctx context.Context, folder, binaries string) error {
-	path := func(program string) string { return filepath.Join(binaries, program) }
-	credentials, err := NewCredentials(folder)
+// migration follows docs/operate/kubernetes.md and docs/operate/scaling.md.
+type migration struct {
+	*controlPlane
+	kubelets *Kubelets
+	creators *PodCreators
+	// The resource version that the last write to each custom resource has returned.
+	versions map[string]string
+	// One for each API server.
+	widgetMirrors, podMirrors []*Mirror
+	// The metrics of each API server after its last start.
+	baselines []map[string]float64
+}
+
+func (p *controlPlane) runMigration(ctx context.Context, objects int) error {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	err := (&migration{controlPlane: p}).run(ctx, objects, fail)
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return err
+}
+
+func (m *migration) run(ctx context.Context, objects int, fail func(error)) error {
+	if err := m.fill(ctx, objects); err != nil {
+		return err
+	}
+	stopControllers, err := m.startClients(ctx, fail)
+	defer stopControllers()
 	if err != nil {
 		return err
 	}
-	server, err := NewAPIServer(path("kube-apiserver"), filepath.Join(folder, "apiserver"), credentials, nil)
+	first, err := m.startStore("first", holdfastProgram, "")
 	if err != nil {
 		return err
 	}
-	defer server.Stop()
-	reader, err := metadata.NewForConfig(server.Config)
+	defer first.Close()
+	if err := m.moveIn(ctx, store{m.cluster, m.etcd}, first); err != nil {
+		return fmt.Errorf("move from etcd: %w", err)
+	}
+	second, err := m.startStore("second", holdfastProgram, "")
 	if err != nil {
 		return err
 	}
-	var mirror *Mirror
-	expected, snapshot := map[string]string{}, ""
-	for i, target := range []target{
-		{"etcd", path("etcd-original"), ""},
-		{"Holdfast", path("etcd"), path("holdfast")},
-		{"etcd, again", path("etcd-original"), path("etcdutl")},
-	} {
-		dir := filepath.Join(folder, fmt.Sprint(i))
-		cluster, err := startFrom(snapshot, target, dir)
-		if err != nil {
-			return err
-		}
-		defer cluster.Close()
-		if err := checkHistory(ctx, cluster.Endpoints(), expected); err != nil {
-			return fmt.Errorf("%s: %w", target.name, err)
-		}
-		server.Storage = cluster.Endpoints()
-		if err := server.Start(ctx); err != nil {
-			return err
-		}
-		if mirror == nil {
-			if err := (&Kubectl{binary: path("kubectl"), server: server}).define(ctx); err != nil {
-				return err
-			}
-			mirror = NewMirror(ctx, reader)
-		}
-		if expected, err = checkAndAdd(ctx, server, i, expected); err != nil {
-			return fmt.Errorf("%s: %w", target.name, err)
-		}
-		if err := checkMirror(mirror, expected); err != nil {
-			return fmt.Errorf("%s: %w", target.name, err)
-		}
-		_, lists, _ := mirror.Report()
-		fmt.Printf("%s: all previous objects found, %d in total; a client that follows them listed them %d times so far\n",
-			target.name, len(expected), lists)
-		server.Stop()
-		snapshot = filepath.Join(dir, "snapshot.db")
-		if err := save(ctx, cluster.Endpoints()[0], snapshot); err != nil {
-			return err
-		}
-		cluster.Close()
+	defer second.Close()
+	if err := m.splitOffPods(ctx, first, second); err != nil {
+		return fmt.Errorf("move of the pods: %w", err)
 	}
-	fmt.Println("\nPASSED: migration from etcd to Holdfast and back, no lost object")
+	m.creators.Stop()
+	if err := m.checkPods(ctx); err != nil {
+		return err
+	}
+	stopControllers()
+	if err := m.goBack(ctx, first); err != nil {
+		return fmt.Errorf("way back: %w", err)
+	}
+	requests, _ := m.creators.Report()
+	fmt.Printf("\nPASSED: %d objects moved with their resource versions; %d requests, none failed; no relist\n",
+		objects, requests)
 	return nil
 }
 
-// startFrom starts a cluster with the data of a snapshot, or an empty one.
-func startFrom(snapshot string, target target, folder string) (*testserver.Cluster, error) {
-	if err := os.Mkdir(folder, 0o755); err != nil {
-		return nil, err
+// fill creates the custom resources.
+func (m *migration) fill(ctx context.Context, objects int) (err error) {
+	if err := m.kubectl.define(ctx); err != nil {
+		return err
 	}
-	cluster := testserver.NewCluster(target.binary, folder, "http", members)
-	if snapshot != "" {
-		if err := cluster.Restore(target.tool, snapshot); err != nil {
-			return nil, err
-		}
+	workload := NewWorkload(m.clients[0], objects)
+	workload.Stop()
+	if err := workload.Run(ctx); err != nil {
+		return err
 	}
-	if err := cluster.StartAll(nil); err != nil {
-		cluster.Close()
-		return nil, err
+	if m.versions, err = listVersions(ctx, m.metadata[0], widgets, 500); err != nil {
+		return err
 	}
-	return cluster, nil
+	m.report("%d objects created on etcd", objects)
+	return checkWorkload(ctx, workload, m.versions)
 }
 
-// checkHistory reads the objects at the revision of the last write to one of them, before an API server starts.
-func checkHistory(ctx context.Context, endpoints []string, expected map[string]string) error {
-	if len(expected) == 0 {
-		return nil
+// startClients starts nodes and controllers behind a balancer, and mirrors and a creator of pods on each API server.
+func (m *migration) startClients(ctx context.Context, fail func(error)) (stopControllers func(), err error) {
+	stopControllers = func() {}
+	config := rest.CopyConfig(m.servers[0].Config)
+	if config.Host, err = startBalancer(ctx, m.servers); err != nil {
+		return stopControllers, err
 	}
-	var last int64
-	for _, version := range expected {
-		revision, err := strconv.ParseInt(version, 10, 64)
-		if err != nil {
+	if m.kubelets, err = StartKubelets(ctx, config, simulatedNodes); err != nil {
+		return stopControllers, err
+	}
+	if stopControllers, err = m.startControllers("--master", config.Host); err != nil {
+		return stopControllers, err
+	}
+	_, err = m.kubectl.Run(ctx, "", "wait", "--for=create", "--timeout=5m", "-n", migratedNamespace, "sa/default")
+	if err != nil {
+		return stopControllers, err
+	}
+	m.baselines = make([]map[string]float64, len(m.servers))
+	for i, server := range m.servers {
+		if err := server.WaitForCache(ctx); err != nil {
+			return stopControllers, err
+		}
+		if m.baselines[i], err = server.Metrics(ctx); err != nil {
+			return stopControllers, err
+		}
+		m.widgetMirrors = append(m.widgetMirrors, NewMirror(ctx, m.metadata[i], widgets))
+		m.podMirrors = append(m.podMirrors, NewMirror(ctx, m.metadata[i], podResource))
+	}
+	m.creators = StartPodCreators(ctx, m.servers, fail)
+	return stopControllers, nil
+}
+
+func (m *migration) moveIn(ctx context.Context, etcd, holdfast store) error {
+	redirect := func(server *APIServer) { server.Storage = holdfast.Endpoints() }
+	return m.move(ctx, etcd, holdfast, "", redirect, func() error {
+		if err := checkLeasesExpire(ctx, etcd, holdfast); err != nil {
 			return err
 		}
-		last = max(last, revision)
-	}
-	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()})
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-	objects, err := client.Get(ctx, widgetKeys, clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithRev(last))
-	if err != nil {
-		return err
-	}
-	found := map[string]string{}
-	for _, object := range objects.Kvs {
-		found[strings.TrimPrefix(string(object.Key), widgetKeys)] = fmt.Sprint(object.ModRevision)
-	}
-	return difference(expected, found)
+		etcd.Close()
+		m.report("the moved leases of events have expired; etcd stopped")
+		return nil
+	})
 }
 
-// checkAndAdd compares the objects with those of the previous server, and adds objects, which a watch must deliver.
-func checkAndAdd(ctx context.Context, server *APIServer, round int, expected map[string]string) (
-	map[string]string, error) {
-	writer, err := dynamic.NewForConfig(server.Config)
-	if err != nil {
-		return nil, err
+func (m *migration) splitOffPods(ctx context.Context, first, second store) error {
+	redirect := func(server *APIServer) { server.Overrides = "/pods#" + strings.Join(second.Endpoints(), ";") }
+	return m.move(ctx, first, second, podKeys, redirect, func() error {
+		return errors.Join(
+			m.ctl(ctx, first, "switch", "on", "prefix-writes", "--prefix", podKeys),
+			m.ctl(ctx, first, "del", "--prefix", podKeys),
+			m.ctl(ctx, first, "switch", "off", "prefix-writes", "--prefix", podKeys, "--reason", "moved"))
+	})
+}
+
+// move moves the keys below a prefix. redirect changes the flags of an API server, and retire takes the keys away from
+// the source after the cut-over.
+func (m *migration) move(ctx context.Context, source, target store, prefix string, redirect func(*APIServer),
+	retire func() error) error {
+	from := []string{"--from", strings.Join(source.Endpoints(), ",")}
+	if prefix != "" {
+		from = append(from, "--prefix", prefix)
 	}
-	reader, err := metadata.NewForConfig(server.Config)
-	if err != nil {
-		return nil, err
+	for _, command := range []string{"check", "start"} {
+		if err := m.ctl(ctx, target, append([]string{"migrate", command}, from...)...); err != nil {
+			return err
+		}
 	}
-	found, err := listVersions(ctx, reader, 500)
+	for i := range m.servers {
+		redirect(m.servers[i])
+		if err := m.restart(ctx, i); err != nil {
+			return err
+		}
+	}
+	lists, err := m.countLists(ctx)
+	if err != nil {
+		return err
+	}
+	for _, step := range []func() error{
+		func() error { return m.waitForCompaction(ctx, source, target) },
+		func() error { return m.ctl(ctx, target, "migrate", "verify") },
+		// Without --yes: the signs of clients at the source must be gone.
+		func() error { return m.ctl(ctx, target, "migrate", "cutover") },
+		func() error { return m.compareAtCutover(ctx, source, target, prefix) },
+		retire,
+		func() error { return m.ctl(ctx, target, "migrate", "finish") },
+		func() error { return m.waitForCompaction(ctx, target) },
+		func() error { return checkReplicas(ctx, target.client) },
+	} {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	return m.checkUndisturbed(ctx, lists)
+}
+
+// restart checks the metrics of an API server, which a restart resets, and restarts it.
+func (m *migration) restart(ctx context.Context, i int) (err error) {
+	if err := m.checkMetrics(ctx, i); err != nil {
+		return err
+	}
+	if err := m.servers[i].Restart(ctx); err != nil {
+		return err
+	}
+	m.report("API server %d restarted with the new endpoints", i)
+	m.baselines[i], err = m.servers[i].Metrics(ctx)
+	return err
+}
+
+// goBack returns to etcd with a snapshot. The mirror of the first API server must go on seeing each change.
+func (m *migration) goBack(ctx context.Context, holdfast store) error {
+	for _, server := range m.servers {
+		server.Stop()
+	}
+	snapshot := filepath.Join(m.folder, "snapshot.db")
+	if err := save(ctx, holdfast.Endpoints()[0], snapshot); err != nil {
+		return err
+	}
+	etcd, err := m.startStore("back", etcdProgram, snapshot)
+	if err != nil {
+		return err
+	}
+	defer etcd.Close()
+	if err := compareKeys(ctx, etcd, holdfast, "", 0); err != nil {
+		return err
+	}
+	holdfast.Close()
+	m.servers[0].Storage = etcd.Endpoints()
+	if err := m.servers[0].Restart(ctx); err != nil {
+		return err
+	}
+	if err := m.checkWidgets(ctx, 0); err != nil {
+		return err
+	}
+	m.report("back on etcd, with a snapshot: all objects have their resource versions")
+	return nil
+}
+
+// startStore starts an empty cluster, or an etcd with the data of a snapshot.
+func (m *migration) startStore(name, program, snapshot string) (store, error) {
+	folder := filepath.Join(m.folder, name)
+	cluster := testserver.NewCluster(filepath.Join(m.binaries, program), folder, "http", members)
+	err := os.Mkdir(folder, 0o755)
+	if err == nil && snapshot != "" {
+		err = cluster.Restore(filepath.Join(m.binaries, "etcdutl"), snapshot)
+	}
 	if err == nil {
-		err = difference(expected, found)
+		err = cluster.StartAll(nil)
 	}
 	if err != nil {
-		return nil, err
+		cluster.Close()
+		return store{}, err
 	}
-	last, err := reader.Resource(widgets).List(ctx, metav1.ListOptions{Limit: 1})
-	if err != nil {
-		return nil, err
-	}
-	watching, cancel := context.WithTimeout(ctx, watchTimeout)
+	client, err := connect(cluster.Endpoints())
+	return store{cluster, client}, err
+}
+
+func (m *migration) ctlCommand(ctx context.Context, cluster store, arguments ...string) *exec.Cmd {
+	command := exec.CommandContext(ctx, filepath.Join(m.binaries, "holdfastctl"), arguments...)
+	command.Env = append(os.Environ(), "HOLDFASTCTL_ENDPOINTS="+strings.Join(cluster.Endpoints(), ","))
+	return command
+}
+
+// ctl runs holdfastctl, and reports how long the requests for pods took meanwhile.
+func (m *migration) ctl(ctx context.Context, cluster store, arguments ...string) error {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	watch, err := reader.Resource(widgets).Watch(watching, metav1.ListOptions{ResourceVersion: last.ResourceVersion})
-	if err != nil {
-		return nil, err
+	name, began := strings.Join(arguments[:2], " "), time.Now()
+	m.creators.Report()
+	if output, err := m.ctlCommand(ctx, cluster, arguments...).CombinedOutput(); err != nil {
+		return fmt.Errorf("holdfastctl %s: %w: %s", name, err, output)
 	}
-	defer watch.Stop()
-	for i := range migratedObjects {
-		name := fmt.Sprintf("widget-%d-%04d", round, i)
-		object := widget(migratedNamespace, name, map[string]any{"payload": payload(i)})
-		if _, err := writer.Resource(widgets).Namespace(migratedNamespace).Create(ctx, object, metav1.CreateOptions{}); err != nil {
-			return nil, err
-		}
-		event := <-watch.ResultChan()
-		if seen, ok := event.Object.(metav1.Object); !ok || seen.GetName() != name {
-			return nil, fmt.Errorf("wrong event of the watch from version %s: %v instead of %s", last.ResourceVersion, event, name)
-		}
-	}
-	return listVersions(ctx, reader, 500)
+	took := time.Since(began)
+	// For the requests that are still in flight.
+	time.Sleep(time.Second)
+	_, slowest := m.creators.Report()
+	m.report("holdfastctl %s: %.1f s; slowest request meanwhile: %d ms", name, took.Seconds(), slowest.Milliseconds())
+	return nil
 }
 
 // save writes a snapshot of one member to a file, as `etcdctl snapshot save` does.
 func save(ctx context.Context, endpoint, path string) error {
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, Logger: zap.NewNop(),
-		DialTimeout: 10 * time.Second})
+	client, err := connect([]string{endpoint})
 	if err != nil {
 		return err
 	}

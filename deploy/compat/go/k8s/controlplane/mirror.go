@@ -10,13 +10,14 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/apimachinery/pkg/watch"
 	"k8s.io/client-go/metadata"
 	"k8s.io/client-go/tools/cache"
 )
 
-// Mirror follows all objects by a watch, like a controller, and stores their resource versions.
+// Mirror follows all objects of a resource by a watch, like a controller, and stores their resource versions.
 type Mirror struct {
 	mutex    sync.Mutex
 	versions map[string]string
@@ -26,9 +27,9 @@ type Mirror struct {
 }
 
 // NewMirror starts a mirror of one API server's objects. It runs until the context is canceled.
-func NewMirror(ctx context.Context, client metadata.Interface) *Mirror {
+func NewMirror(ctx context.Context, client metadata.Interface, resource schema.GroupVersionResource) *Mirror {
 	mirror := &Mirror{versions: map[string]string{}}
-	objects := client.Resource(widgets)
+	objects := client.Resource(resource)
 	source := &cache.ListWatch{
 		ListWithContextFunc: func(ctx context.Context, options metav1.ListOptions) (runtime.Object, error) {
 			return objects.List(ctx, options)

@@ -87,9 +87,10 @@ func waitForPods(ctx context.Context, kubelets *Kubelets, enough func(running in
 	}
 }
 
-// startControllers starts kube-controller-manager and kube-scheduler with the first API server.
-func (p *controlPlane) startControllers() (stop func(), err error) {
+// startControllers starts kube-controller-manager and kube-scheduler with the first API server, or with other flags.
+func (p *controlPlane) startControllers(more ...string) (stop func(), err error) {
 	flags := []string{"--kubeconfig", p.servers[0].Kubeconfig, "--secure-port=0", "--kube-api-qps=1000", "--kube-api-burst=1000"}
+	flags = append(flags, more...)
 	programs := map[string][]string{
 		"kube-controller-manager": append([]string{
 			"--service-account-private-key-file", p.credentials.key, "--root-ca-file", p.credentials.certificate}, flags...),

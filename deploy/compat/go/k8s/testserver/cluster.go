@@ -95,16 +95,13 @@ func (c *Cluster) identity(member int) []string {
 	}
 }
 
-// Restore creates the data directories of all members from a snapshot, with holdfast or etcdutl.
-func (c *Cluster) Restore(tool, snapshot string) error {
+// Restore creates the data directories of all members of an etcd from a snapshot.
+func (c *Cluster) Restore(etcdutl, snapshot string) error {
 	for i := range c.members {
 		args := append([]string{"snapshot", "restore", snapshot}, c.identity(i)...)
-		if filepath.Base(tool) == "holdfast" {
-			args = append(args, "--keep-revisions")
-		}
-		command := exec.Command(tool, args...)
+		command := exec.Command(etcdutl, args...)
 		if output, err := command.CombinedOutput(); err != nil {
-			return fmt.Errorf("%s snapshot restore: %w: %s", tool, err, output)
+			return fmt.Errorf("etcdutl snapshot restore: %w: %s", err, output)
 		}
 	}
 	return nil

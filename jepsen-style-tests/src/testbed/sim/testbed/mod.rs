@@ -373,6 +373,11 @@ impl Testbed for SimTestbed {
         self.member_indexes()
     }
 
+    fn data_members(&self) -> Vec<NodeIndex> {
+        let data_nodes = self.cluster.data_nodes();
+        self.member_indexes().into_iter().filter(|node| data_nodes.contains(node)).collect()
+    }
+
     fn is_membership_stable(&self) -> BoxFuture<'_, bool> {
         let known = self.cluster.leader().and_then(|leader| self.cluster.stable_members(leader));
         let lost_member = self.state.lock().lost_member;
@@ -388,7 +393,7 @@ impl Testbed for SimTestbed {
     }
 
     fn channel(&self, node: NodeIndex) -> net::Channel {
-        self.cluster.region().channel(node)
+        self.cluster.channel_to(node)
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) -> rt::JoinHandle<()> {

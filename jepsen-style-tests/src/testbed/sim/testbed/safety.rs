@@ -24,6 +24,12 @@ impl SimTestbed {
         })));
     }
 
+    /// For a cluster that is created again with the same member ids.
+    pub(in crate::testbed::sim) fn forget_safety_events(&self) {
+        let checker = std::mem::take(&mut *self.safety_checker.lock());
+        assert!(checker.violations().is_empty(), "{:?}", checker.violations());
+    }
+
     pub(in crate::testbed::sim) fn safety_violations(&self) -> Vec<String> {
         self.safety_checker.lock().violations().to_vec()
     }

@@ -46,7 +46,7 @@ pub use peer::{OnePeerMetrics, PeerMetrics};
 pub use process::{ProcessUsage, memory_limit_bytes, process_read_bytes};
 pub use raft::ReplicationMetrics;
 pub use repair::RepairMetrics;
-pub use role::RoleMetrics;
+pub use role::{MigrationMetrics, RoleMetrics};
 pub use scrub::ScrubMetrics;
 pub use space::SpaceMetrics;
 pub use state::StateMetrics;
@@ -85,6 +85,7 @@ pub struct Metrics {
     pub raft: ReplicationMetrics,
     pub repair: RepairMetrics,
     pub role: RoleMetrics,
+    pub migration: MigrationMetrics,
     pub space: SpaceMetrics,
     pub state: StateMetrics,
     pub peers: PeerMetrics,
@@ -102,6 +103,7 @@ impl Metrics {
             disk: DiskMetrics::register(&registry),
             raft: ReplicationMetrics::register(&registry),
             role: RoleMetrics::register(&registry),
+            migration: MigrationMetrics::register(&registry),
             space: SpaceMetrics::register(&registry),
             state: StateMetrics::register(&registry),
             peers: PeerMetrics::register(&registry),

@@ -1,4 +1,4 @@
-//! The role of the cluster, and the progress of a secondary.
+//! The role of the cluster, and the progress of a secondary or a migration.
 
 use prometheus::{Gauge, IntGauge, IntGaugeVec, Opts, Registry};
 
@@ -40,6 +40,31 @@ impl RoleMetrics {
                 "Last comparison with a base of the primary; 0 if none.",
             ),
             has_comparison_failed: gauge("comparison_failed", "1 if the keys differed in that comparison."),
+        }
+    }
+}
+
+/// From the replicated state too.
+#[derive(Clone, Debug)]
+pub struct MigrationMetrics {
+    pub phase: IntGaugeVec,
+    pub lag_s: Gauge,
+    pub is_stalled: IntGauge,
+    pub held_leases: IntGauge,
+}
+
+impl MigrationMetrics {
+    pub(super) fn register(registry: &Registry) -> Self {
+        let options = |suffix: &str, help: &str| Opts::new(format!("holdfast_migration_{suffix}"), help);
+        let phase = options("phase", "1 for the phase of the move from another store.");
+        let lag = options("lag_seconds", "Age of the oldest write of the source that this cluster may lack.");
+        let stalled = options("stalled", "1 if the migration reports a problem.");
+        let held = options("held_leases", "Leases that do not expire, because the source may have renewed them.");
+        Self {
+            phase: register(registry, IntGaugeVec::new(phase, &["phase"])),
+            lag_s: register(registry, Gauge::with_opts(lag)),
+            is_stalled: register(registry, IntGauge::with_opts(stalled)),
+            held_leases: register(registry, IntGauge::with_opts(held)),
         }
     }
 }

@@ -38,6 +38,11 @@ impl Files {
         Self { contents }
     }
 
+    /// Files that are on no disk. Their names appear in errors.
+    pub fn of(files: &[(&str, &[u8])]) -> Self {
+        Self { contents: files.iter().map(|(name, bytes)| (name.into(), Ok(bytes.to_vec()))).collect() }
+    }
+
     pub fn bytes(&self, file: &Path) -> Result<&[u8], TlsError> {
         match self.contents.get(file) {
             Some(Ok(bytes)) => Ok(bytes),

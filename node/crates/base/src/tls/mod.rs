@@ -44,7 +44,7 @@ pub use slots::{PeerTls, ServerTls, ServerTlsConfig};
 use crate::env::{Disk, Halt};
 use crate::metrics::TlsMetrics;
 use crate::rt;
-use crate::types::{PortTlsSettings, ServerCertSource, TlsSettings};
+use crate::types::{KeyPairFiles, PortTlsSettings, ServerCertSource, TlsSettings};
 use cipher_suites::TlsParameters;
 use files::Files;
 use port::{PortTlsBuilder, PortUse};
@@ -143,6 +143,21 @@ impl NodeTls {
             halt.supervise("certificate-reload", reload::watch(watched, Arc::clone(&self.disk), metrics.clone()));
         }
     }
+}
+
+/// For connections to another cluster, from the contents of PEM files. Without CAs, those of the machine are trusted.
+pub fn dial_with(trusted_ca: &[u8], certificate: &[u8], key: &[u8]) -> Result<PeerTls, TlsError> {
+    let (ca_name, certificate_name, key_name) = ("--from-cacert", "--from-cert", "--from-key");
+    let key_pair = KeyPairFiles { certificate: certificate_name.into(), key: key_name.into() };
+    let settings = PortTlsSettings {
+        client_key_pair: (!certificate.is_empty() || !key.is_empty()).then_some(key_pair),
+        trusted_ca_file: (!trusted_ca.is_empty()).then(|| ca_name.into()),
+        ..PortTlsSettings::default()
+    };
+    let parameters = TlsParameters::new(&TlsSettings::default())?;
+    let rules = PortTlsBuilder { settings, parameters, self_signed: None, port_use: PortUse::ServingAndDialling };
+    let files = Files::of(&[(ca_name, trusted_ca), (certificate_name, certificate), (key_name, key)]);
+    Ok(rules.build(&files, now_unix_s())?.dial.map(PeerTls::new).unwrap_or_default())
 }
 
 fn now_unix_s() -> i64 {

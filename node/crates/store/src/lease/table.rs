@@ -245,6 +245,13 @@ impl LeaseTable {
         taken.into_iter().map(|(_, id)| id).collect()
     }
 
+    /// Sets a later deadline for a lease that is due, but must not expire yet.
+    pub fn postpone(&mut self, id: LeaseId, deadline: Duration) {
+        if let Some(Lease { state: LeaseState::Active(_), .. }) = self.leases.get(&id) {
+            self.set_deadline(id, deadline);
+        }
+    }
+
     /// Returns leases whose last revocation will certainly never be applied. They are due again, and can be renewed
     /// unless an earlier one has an unknown outcome.
     pub fn restore_revoking(&mut self, ids: &[LeaseId]) {

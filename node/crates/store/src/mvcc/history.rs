@@ -27,6 +27,17 @@ pub fn scan_events(
     })
 }
 
+/// The key of the newest event on disk.
+pub fn last_changed_key(view: &dyn View) -> Result<Option<Bytes>, ReadError> {
+    let mut key = None;
+    try_scan(view, Column::History, Scan { from: &[], to: None, backwards: true }, &mut |rev_key, row| {
+        let rev = EventRevision::decode(rev_key).ok_or_else(|| corrupt_row(Column::History, rev_key))?;
+        key = Some(Bytes::copy_from_slice(decode_verified(rev, &Bytes::copy_from_slice(row))?.key));
+        Ok::<_, ReadError>(ControlFlow::Break(()))
+    })?;
+    Ok(key)
+}
+
 /// Charged per event in addition to its row, so that deletions count too.
 const EVENT_BYTES: usize = 128;
 

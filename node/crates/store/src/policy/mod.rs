@@ -24,7 +24,7 @@ use prost::Message as _;
 pub use cache::PolicyCache;
 pub use usage::{Usage, count_usage, counts_key};
 
-use holdfast_base::types::{KeyRange, RangeEnd};
+use holdfast_base::types::{KeyRange, LeaseId, RangeEnd};
 
 use crate::mvcc::Overlay;
 use crate::storage::{Column, EngineError, Scan, View};
@@ -96,12 +96,12 @@ pub fn owns_keys(tenant: Option<&Tenant>, keys: &[&KeyRange]) -> bool {
     }
 }
 
-fn is_within_prefix(keys: &KeyRange, prefix: &Bytes) -> bool {
+pub fn is_within_prefix(keys: &KeyRange, prefix: &Bytes) -> bool {
     let end = range_of_prefix(prefix).end;
     keys.start.starts_with(prefix) && (end.is_empty() || !keys.contains(&end))
 }
 
-fn overlaps_prefix(keys: &KeyRange, prefix: &[u8]) -> bool {
+pub(crate) fn overlaps_prefix(keys: &KeyRange, prefix: &[u8]) -> bool {
     keys.start.starts_with(prefix) || keys.contains(prefix)
 }
 
@@ -115,7 +115,26 @@ pub fn range_of_prefix(prefix: &Bytes) -> CountedRange {
     CountedRange { start: prefix.clone(), end: end.into() }
 }
 
-fn to_key_range(range: &CountedRange) -> KeyRange {
+/// The switches `prefix-writes` that are off, with their prefixes.
+pub fn fences(policy: &Policy) -> impl Iterator<Item = (&Switch, &Bytes)> {
+    policy.switches_off.iter().filter_map(|switch| match switch.tenant.as_ref()?.tenant.as_ref()? {
+        TenantKind::Prefix(prefix) if switch.feature() == Feature::PrefixWrites => Some((switch, prefix)),
+        _ => None,
+    })
+}
+
+/// One that keeps the lease from ending, because that would delete a key of its prefix.
+pub fn fence_of_lease<'a>(view: &dyn View, policy: &'a Policy, id: LeaseId) -> Result<Option<&'a Switch>, EngineError> {
+    for (switch, prefix) in fences(policy) {
+        let CountedRange { start, end } = range_of_prefix(prefix);
+        if crate::lease::has_key_in(view, id, &start, (!end.is_empty()).then_some(&end))? {
+            return Ok(Some(switch));
+        }
+    }
+    Ok(None)
+}
+
+pub fn to_key_range(range: &CountedRange) -> KeyRange {
     let end = if range.end.is_empty() { RangeEnd::Unbounded } else { RangeEnd::Before(range.end.clone()) };
     KeyRange { start: range.start.clone(), end }
 }
@@ -146,6 +165,7 @@ pub fn feature_name(feature: Feature) -> &'static str {
 pub fn describe_switch(switch: &Switch) -> String {
     let what = match switch.feature() {
         Feature::Tenant => describe_tenant(switch.tenant.as_ref()),
+        Feature::PrefixWrites => format!("writes to {}", describe_tenant(switch.tenant.as_ref())),
         feature => feature_name(feature).to_owned(),
     };
     format!("{what}, by {}: {}", switch.author, switch.reason)

@@ -15,9 +15,10 @@ use holdfast_base::types::MemberId;
 use holdfast_proto::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use holdfast_proto::log::command::Request;
+use holdfast_proto::log::migration_change::Change as Migrate;
 use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::replication_change::Change;
-use holdfast_proto::log::{Command, Rejection, ReplicationChange, source_position};
+use holdfast_proto::log::{Command, MigrationChange, Rejection, ReplicationChange, source_position};
 
 use super::command;
 use super::command::error::CommandError;
@@ -127,13 +128,18 @@ impl Alarms {
 
     /// NOSPACE forbids growth, CORRUPT any change. Alarms can always be cleared, and users and limits changed, to lock
     /// out a client that fills the disk. Leases can always be renewed, which may take a checkpoint. Roles can always
-    /// change, while a secondary's own alarm pauses it.
+    /// change, while a secondary's own alarm pauses it, and so a migration.
     pub fn check_alarms(&self, request: &Request) -> Result<(), CommandError> {
         let grows = match request {
             Request::Put(_)
             | Request::LeaseGrant(_)
             | Request::ReplicationChange(ReplicationChange {
                 change: Some(Change::Follow(_) | Change::Import(_)),
+                ..
+            }) => true,
+            Request::ReplicationChange(ReplicationChange {
+                change:
+                    Some(Change::Migrate(MigrationChange { change: Some(Migrate::Copy(_) | Migrate::Events(_)), .. })),
                 ..
             }) => true,
             Request::Txn(txn) => command::puts_of(txn) > 0,

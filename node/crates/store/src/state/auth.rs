@@ -1,9 +1,12 @@
 //! Applies changes of users and roles, with etcd's rules in etcd's order.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use holdfast_proto::authpb;
 use holdfast_proto::etcdserverpb::{self as pb, ResponseHeader};
 use holdfast_proto::log::auth_change::Change;
+use holdfast_proto::log::migration_change::Users;
 use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{AuthChange, AuthChanged};
 
@@ -264,4 +267,38 @@ impl AuthUpdate<'_, '_> {
 fn has_keys(permission: &authpb::Permission) -> bool {
     let (key, end) = (&permission.key, &permission.range_end);
     !key.is_empty() && (end.is_empty() || end.as_ref() == [0] || end > key)
+}
+
+/// Replaces all users and roles by those of a migration's source. Returns the names of the deleted users.
+pub(super) fn replace(
+    overlay: &mut Overlay<'_>,
+    state: &mut AuthState,
+    source: &Users,
+) -> Result<Vec<String>, CommandError> {
+    let name_of = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
+    // Above the source's, whose JSON web tokens may have the same keys.
+    state.revision = state.revision.max(source.auth_revision).saturating_add(1);
+    let mut old: BTreeMap<_, _> = auth::users(overlay)?.into_iter().map(|it| (name_of(&it.fields.name), it)).collect();
+    for fields in &source.users {
+        let name = name_of(&fields.name);
+        // Its tokens stay valid.
+        let unchanged = old.remove(&name).filter(|old| old.fields.password == fields.password);
+        let credential_revision = unchanged.map_or(state.revision, |old| old.credential_revision);
+        let row = auth::user_row(&User { credential_revision, fields: fields.clone() });
+        overlay.put(Column::Auth, auth::user_key(&name), row);
+    }
+    old.keys().for_each(|name| overlay.delete(Column::Auth, auth::user_key(name)));
+    for role in auth::roles(overlay)? {
+        overlay.delete(Column::Auth, auth::role_key(&name_of(&role.name)));
+    }
+    for role in &source.roles {
+        overlay.put(Column::Auth, auth::role_key(&name_of(&role.name)), auth::role_row(role));
+    }
+    if !source.is_enabled {
+        AuthUpdate { overlay, is_enabled: false, next: state.revision }.set_token_secret(state, Bytes::new())?;
+    }
+    state.is_enabled = source.is_enabled;
+    let (key, row) = auth::state_row(state);
+    overlay.put(Column::Auth, key, row);
+    Ok(old.into_keys().collect())
 }

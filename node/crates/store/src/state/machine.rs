@@ -1,28 +1,24 @@
 //! The state machine: computes the effects of log entries.
 //!
-//! [`StateMachine::apply`] executes the commands in order. Those that pass all checks go to `command/context.rs`,
-//! `txn/`, `replication/` or a function in this file.
-
-use std::time::Duration;
+//! [`StateMachine::apply`] executes the commands in order. Those that pass all checks go to `command/`, `txn/`,
+//! `replication/` or a function in this file.
 
 use holdfast_base::env::{mutant_active, sometimes};
-use holdfast_base::types::{FeatureLevel, LeaseId, LogId, Revision};
+use holdfast_base::types::{FeatureLevel, LogId, Revision};
 use holdfast_proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse,
-    LeaseRevokeRequest, LeaseRevokeResponse, ResponseHeader,
+    AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, ResponseHeader,
 };
 use holdfast_proto::log::auth_change::Change;
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::outcome::Result as Answer;
-use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{
-    AuthChange, AuthChanged, Batch, Command, DeferredTxn, FeatureLevelRaised, LeaseCheckpoint, LeaseCheckpointed,
-    LeaseExpire, LeaseExpired, Outcome, Policy, PolicyChange, RaiseFeatureLevel, Replication,
+    AuthChange, AuthChanged, Batch, Command, DeferredTxn, FeatureLevelRaised, Outcome, Policy, PolicyChange,
+    RaiseFeatureLevel, Replication,
 };
 use prost::Message as _;
 
 use super::alarm::{Alarms, RaisedBy};
-use super::command::context::{CommandContext, lease_id};
+use super::command::context::CommandContext;
 use super::command::error::CommandError;
 use super::effects::{ApplyError, CommittedEntry, CommittedPayload, Effects, ExecutedCommand};
 use super::idempotency::{self, KeyedWrite};
@@ -31,10 +27,9 @@ use super::txn::read_budget::{ReadBudget, ResponseUse};
 use super::txn::{self, fencing};
 use super::{auth as users, command, feature_level, meta, policy as tenants, revision_jump, times, witness};
 use crate::auth::{self, AuthState, Caller};
-use crate::lease::{self, Checkpoint, LeaseChange};
 use crate::mvcc::{Overlay, RevisionBounds};
 use crate::policy;
-use crate::storage::{Column, EngineError, View};
+use crate::storage::{EngineError, View};
 
 /// Rows in memory after which no further entry joins an engine write. The size of an entry does not bound them: a
 /// deletion of 40 bytes may change millions.
@@ -196,7 +191,7 @@ impl<'v> ApplyRun<'v> {
         self.role == EntryRole::Changed || self.is_at_last_revision()
     }
 
-    fn is_at_last_revision(&self) -> bool {
+    pub fn is_at_last_revision(&self) -> bool {
         self.revision_bounds.revision >= self.options.last_revision
     }
 
@@ -324,6 +319,7 @@ impl<'v> ApplyRun<'v> {
 
     fn answer(&mut self, log_id: LogId, command: &Command, request: &Request) -> Result<Answer, CommandError> {
         self.alarms.check_alarms(request)?;
+        tenants::check_fence(&self.overlay, &self.policy, request)?;
         command::check_values(request, &command.value_checksums)?;
         if let Some(guard) = command.guard.as_ref().filter(|_| !mutant_active!(GuardIgnored)) {
             fencing::check(&self.overlay, guard)?;
@@ -356,7 +352,7 @@ impl<'v> ApplyRun<'v> {
     }
 
     /// Runs a command that may create a revision.
-    fn with_context<R>(
+    pub fn with_context<R>(
         &mut self,
         write: impl FnOnce(&mut CommandContext<'_, 'v>) -> Result<R, CommandError>,
     ) -> Result<R, CommandError> {
@@ -371,7 +367,7 @@ impl<'v> ApplyRun<'v> {
         Ok(response)
     }
 
-    fn compact(&mut self, request: &CompactionRequest) -> Result<CompactionResponse, CommandError> {
+    pub fn compact(&mut self, request: &CompactionRequest) -> Result<CompactionResponse, CommandError> {
         let compacted = Revision(request.revision);
         self.revision_bounds.check_compaction(compacted)?;
         times::compact(&mut self.overlay, compacted)?;
@@ -391,62 +387,6 @@ impl<'v> ApplyRun<'v> {
     pub fn jump_to(&mut self, revision: Revision) -> Result<CompactionResponse, CommandError> {
         self.revision_bounds.revision = revision.max(self.revision_bounds.revision.next());
         self.compact(&CompactionRequest { revision: self.revision_bounds.revision.0, physical: false })
-    }
-
-    fn grant(&mut self, request: &LeaseGrantRequest) -> Result<LeaseGrantResponse, CommandError> {
-        let Some(id) = lease_id(request.id) else {
-            return Err(CommandError::rejected(Reason::LeaseNotFound, "lease ID is 0"));
-        };
-        if lease::granted(&self.overlay, id)?.is_some() {
-            return Err(CommandError::rejected(Reason::LeaseExists, format!("lease exists: {id}")));
-        }
-        let (row_key, row) = lease::lease_row(id, request.ttl);
-        self.overlay.put(Column::Lease, row_key, row);
-        self.effects.lease_changes.push(LeaseChange::Granted { id, ttl_s: request.ttl });
-        Ok(LeaseGrantResponse { header: self.header(), id: id.0, ttl: request.ttl, error: String::new() })
-    }
-
-    fn revoke(&mut self, request: &LeaseRevokeRequest) -> Result<LeaseRevokeResponse, CommandError> {
-        let id = LeaseId(request.id);
-        self.with_context(|context| {
-            context.check_lease(id)?;
-            context.end_lease(id)
-        })?;
-        self.effects.lease_changes.push(LeaseChange::Revoked { id });
-        Ok(LeaseRevokeResponse { header: self.header() })
-    }
-
-    /// Each lease ends at its own revision. Entries from another term have no effect, because a new leader may have
-    /// renewed the leases.
-    fn expire(&mut self, log_id: LogId, request: &LeaseExpire) -> Result<LeaseExpired, CommandError> {
-        let mut expired = LeaseExpired::default();
-        if log_id.term != request.leader_term {
-            sometimes!(ExpiryOfOldTerm);
-            return Ok(expired);
-        }
-        for id in request.lease_ids.iter().copied().map(LeaseId) {
-            if self.is_at_last_revision() || lease::granted(&self.overlay, id)?.is_none() {
-                continue;
-            }
-            sometimes!(LeaseExpired);
-            self.with_context(|context| context.end_lease(id))?;
-            self.effects.lease_changes.push(LeaseChange::Revoked { id });
-            expired.lease_ids.push(id.0);
-        }
-        Ok(expired)
-    }
-
-    fn checkpoint(&mut self, request: &LeaseCheckpoint) -> Result<LeaseCheckpointed, CommandError> {
-        for lease in &request.leases {
-            let checkpoint =
-                Checkpoint { id: LeaseId(lease.id), remaining: lease.remaining_ms.map(Duration::from_millis) };
-            if let Some(ttl_s) = lease::granted(&self.overlay, checkpoint.id)? {
-                let (row_key, row) = lease::checkpointed_row(checkpoint, ttl_s);
-                self.overlay.put(Column::Lease, row_key, row);
-                self.effects.lease_changes.push(LeaseChange::Checkpointed(checkpoint));
-            }
-        }
-        Ok(LeaseCheckpointed {})
     }
 
     fn alarm(&mut self, request: &AlarmRequest, by: RaisedBy) -> AlarmResponse {
@@ -489,7 +429,7 @@ impl<'v> ApplyRun<'v> {
         Ok(raised)
     }
 
-    fn header(&self) -> Option<ResponseHeader> {
+    pub fn header(&self) -> Option<ResponseHeader> {
         Some(ResponseHeader { revision: self.revision_bounds.revision.0, ..Default::default() })
     }
 }

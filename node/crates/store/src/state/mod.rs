@@ -50,7 +50,7 @@ pub use machine::StateMachine;
 pub use meta::{applied, leader_unix_ms, membership, parent_timeline};
 pub use metadata_hash::hash_metadata;
 pub use new_cluster::{begin_cluster, begin_secondary, set_parent_timeline};
-pub use replication::{follower_of, hash_replicated, load as replication};
+pub use replication::{follower_of, hash_replicated, load as replication, migration_login};
 pub use revision_jump::{ClockBehind, RevisionJump};
 pub use times::revision_at;
 pub use txn::deferred::read_deferred;

@@ -22,6 +22,7 @@ pub fn begin_cluster(engine: &dyn Engine, (log_id, membership): (LogId, &Members
         reset_lease_checkpoints(overlay)?;
         revoke_tokens(overlay)?;
         overlay.delete(Column::Meta, replication::ROW);
+        overlay.delete(Column::Meta, replication::LOGIN_ROW);
         revision_jump::take(overlay)?;
         Ok(())
     })

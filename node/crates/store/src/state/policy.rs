@@ -1,14 +1,17 @@
-//! Changes limits and switches, and enforces the limits of storage. `policy/` has the rows.
+//! Changes limits and switches, and enforces the limits of storage and the fence of a prefix. `policy/` has the rows.
 
-use holdfast_base::types::Revision;
+use holdfast_base::types::{LeaseId, Revision};
+use holdfast_proto::log::command::Request;
 use holdfast_proto::log::policy_change::Change;
 use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{LimitChange, Policy, PolicyChange};
 use holdfast_proto::v1::{Limit, SetSwitchRequest, Switch};
 
 use super::command::error::CommandError;
+use crate::auth::{self, RequiredAccess};
 use crate::mvcc::{Event, Overlay, RevisionBounds};
 use crate::policy::{self, Usage, counts_key, describe_tenant, tenant_of};
+use crate::storage::View;
 
 /// Limits, and as many switches. Every request is compared with all.
 const ENTRIES_MAX: usize = 256;
@@ -72,12 +75,32 @@ fn set_limit(
 
 fn set_switch(policy: &mut Policy, request: &SetSwitchRequest, leader_unix_ms: u64) {
     let mut switch = request.switch.clone().unwrap_or_default();
-    let is_same = |other: &mut Switch| (other.feature, &other.tenant) == (switch.feature, &switch.tenant);
+    let is_same = |other: &mut Switch| {
+        (other.feature, &other.tenant) == (switch.feature, &switch.tenant)
+            && (other.id == switch.id || request.is_on && switch.id == 0)
+    };
     let earlier = policy.switches_off.extract_if(.., is_same).last();
     if !request.is_on {
         switch.since_unix_s = earlier.map_or((leader_unix_ms / 1000) as i64, |earlier| earlier.since_unix_s);
         policy.switches_off.push(switch);
     }
+}
+
+/// Rejects a write that names keys of a prefix which another cluster has taken over. Also one that would change
+/// nothing, because its response would have a revision which that cluster uses for other events.
+pub(super) fn check_fence(view: &dyn View, policy: &Policy, request: &Request) -> Result<(), CommandError> {
+    let of_lease = |id: &i64| policy::fence_of_lease(view, policy, LeaseId(*id)).transpose();
+    let fence = match request {
+        Request::LeaseRevoke(revoke) => of_lease(&revoke.id).transpose()?,
+        // The leader passes over such leases, unless the fence is newer than its command.
+        Request::LeaseExpire(expire) => expire.lease_ids.iter().find_map(of_lease).transpose()?,
+        request => policy::fences(policy).find_map(|(switch, prefix)| {
+            let is_fenced =
+                |need: &_| matches!(need, RequiredAccess::Write(keys) if policy::overlaps_prefix(keys, prefix));
+            auth::required_access_of_command(request, None).iter().any(is_fenced).then_some(switch)
+        }),
+    };
+    fence.map_or(Ok(()), |switch| Err(CommandError::rejected(Reason::SwitchedOff, policy::describe_switch(switch))))
 }
 
 /// Counts the events of one command. Rejects it if it makes a tenant's keys or bytes grow beyond their limit.

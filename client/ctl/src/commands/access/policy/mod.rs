@@ -100,6 +100,8 @@ enum SwitchName {
     ArchiveUploads,
     /// Reads, writes and new watches of --prefix or --tenant-user
     Tenant,
+    /// Writes to --prefix, which another cluster has taken over; `migrate cutover` turns it off
+    PrefixWrites,
 }
 
 impl TenantArgs {
@@ -127,6 +129,10 @@ impl SwitchArgs {
     fn into_switch(self) -> Result<Switch, Failure> {
         match self.name {
             SwitchName::Tenant => Ok(Switch::Tenant(self.tenant.into_tenant()?)),
+            SwitchName::PrefixWrites => match self.tenant.prefix {
+                Some(prefix) => Ok(Switch::PrefixWrites(bytes(prefix))),
+                None => Err(Failure::args("prefix missing; use --prefix PREFIX, or --prefix '' for all keys")),
+            },
             _ if self.tenant.prefix.is_some() || self.tenant.tenant_user.is_some() => {
                 Err(Failure::args("this switch applies to all tenants; omit the tenant, or use the switch `tenant`"))
             }

@@ -26,6 +26,7 @@ impl Switches {
 fn tenant_text(tenant: Option<&Tenant>, bytes: ByteStyle) -> String {
     match tenant.and_then(|tenant| tenant.tenant.as_ref()) {
         Some(tenant::Tenant::User(user)) => format!("user {user}"),
+        Some(tenant::Tenant::Prefix(prefix)) if prefix.is_empty() => "all keys".to_owned(),
         Some(tenant::Tenant::Prefix(prefix)) => format!("prefix {}", bytes.escaped(prefix)),
         None => String::new(),
     }
@@ -95,7 +96,8 @@ fn feature_name(feature: Feature) -> String {
 }
 
 fn switch_name(switch: &Switch, bytes: ByteStyle) -> String {
-    format!("{} {}", feature_name(switch.feature()), tenant_text(switch.tenant.as_ref(), bytes)).trim_end().to_owned()
+    let name = format!("{} {}", feature_name(switch.feature()), tenant_text(switch.tenant.as_ref(), bytes));
+    if switch.id == 0 { name.trim_end().to_owned() } else { format!("{name} (id {:x})", switch.id) }
 }
 
 fn since(switch: &Switch) -> String {
@@ -132,6 +134,7 @@ impl ToJson for Switches {
         let named = |feature| Object::default().always("name", feature_name(feature));
         let off = self.off.iter().map(|switch| {
             with_tenant(named(switch.feature()), switch.tenant.as_ref())
+                .unless_zero("id", switch.id)
                 .always("is_on", false)
                 .always("author", &switch.author)
                 .always("reason", &switch.reason)

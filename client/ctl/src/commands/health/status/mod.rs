@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clap::Args;
 use holdfast_client::Diagnosis;
-use holdfast_client::proto::v1::{Availability, ReplicationStatus};
+use holdfast_client::proto::v1::{Availability, MigrationPhase, ReplicationStatus};
 
 use crate::failure::Failure;
 use crate::output::{Format, line};
@@ -53,6 +53,10 @@ fn outcome(diagnosis: &Diagnosis) -> Result<(), Failure> {
     match topology.availability() {
         Availability::ReadOnly | Availability::NoLeader | Availability::NoQuorum => Err(Failure::unavailable()),
         _ if !topology.is_from_primary() && !is_following => Err(Failure::unavailable()),
+        // During the copy, that is expected.
+        _ if topology.is_blocked_by_migration() && topology.migration_phase() != MigrationPhase::Copying => {
+            Err(Failure::unavailable())
+        }
         _ if topology.tolerates_any_zone_loss && diagnosis.problems.is_empty() => Ok(()),
         _ => Err(Failure::at_risk()),
     }

@@ -6,7 +6,7 @@ use holdfast_client::Diagnosis;
 use holdfast_client::proto::status_text::READ_STALLED;
 use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::topology_member::Role;
-use holdfast_client::proto::v1::{Availability, MemberRole, Problem, TopologyResponse};
+use holdfast_client::proto::v1::{Availability, MemberRole, MigrationPhase, Problem, TopologyResponse};
 
 use crate::output::replication::{comparison, lag};
 use crate::output::{ByteStyle, Json, Object, Simple, Tabular, ToJson, counted, go, is_reachable, lines, name_or_id};
@@ -19,7 +19,7 @@ fn can_commit(topology: &TopologyResponse) -> bool {
 }
 
 fn can_write(topology: &TopologyResponse) -> bool {
-    can_commit(topology) && topology.is_from_primary()
+    can_commit(topology) && topology.is_from_primary() && !topology.is_blocked_by_migration()
 }
 
 fn has_read_quorum(topology: &TopologyResponse) -> bool {
@@ -28,7 +28,7 @@ fn has_read_quorum(topology: &TopologyResponse) -> bool {
 
 /// Linearizable reads.
 fn can_read(topology: &TopologyResponse) -> bool {
-    has_read_quorum(topology) && topology.is_from_primary()
+    has_read_quorum(topology) && topology.is_from_primary() && !topology.is_blocked_by_migration()
 }
 
 /// The zones whose loss would stop writes.
@@ -45,6 +45,8 @@ fn reads(topology: &TopologyResponse) -> String {
     let are_disks_stalled = !serving.is_empty() && serving.iter().all(|member| member.health == READ_STALLED);
     if topology.replication.as_ref().is_some_and(|replication| replication.is_seeding) {
         "NO, until it has loaded a new base".to_owned()
+    } else if topology.hides_keys() {
+        "NO, because of the migration".to_owned()
     } else if can_read(topology) && are_disks_stalled {
         "of cached keys; others wait for stalled disks".to_owned()
     } else if can_read(topology) {
@@ -75,7 +77,9 @@ fn overview(topology: &TopologyResponse) -> Vec<String> {
         zones => format!("the loss of {spare}, but not of zone {}", zones.join(" or ")),
     };
     let writes = match can_write(topology) {
+        true if topology.migration_phase().is_following() => "yes, passed on to the source of the migration",
         true => "yes",
+        false if topology.is_blocked_by_migration() => "NO, because of the migration",
         false if topology.is_from_primary() => "NO",
         false => "NO, this cluster is not the primary",
     };
@@ -88,7 +92,14 @@ fn overview(topology: &TopologyResponse) -> Vec<String> {
         ),
         format!("Survives:  {survives}"),
     ];
-    overview.into_iter().chain(replication(topology)).chain(roles(topology)).chain(memory(topology)).collect()
+    let lines = overview.into_iter().chain(replication(topology)).chain(migration(topology));
+    lines.chain(roles(topology)).chain(memory(topology)).collect()
+}
+
+fn migration(topology: &TopologyResponse) -> Option<String> {
+    let phase = topology.migration_phase();
+    let is_open = !matches!(phase, MigrationPhase::None | MigrationPhase::Finished);
+    is_open.then(|| format!("Migration: {}; see `migrate status`", phase.name().replace('_', " ")))
 }
 
 /// Empty for a cluster that has never had another role than primary.
@@ -230,6 +241,26 @@ mod tests {
         let text = overview(&topology).join("\n");
         for line in ["Writes:    NO", "Reads:     only with", "loss of 1 more", "secondary of a", "east; lag 1.2 s"] {
             assert!(text.contains(line), "{line}: {text}");
+        }
+    }
+
+    #[test]
+    fn migration_decides_what_is_served() {
+        let cases = [
+            (MigrationPhase::Copying, false, "NO", "NO"),
+            (MigrationPhase::Following, false, "yes, passed on", "yes"),
+            (MigrationPhase::Following, true, "NO", "only with"),
+            (MigrationPhase::Moved, true, "yes\n", "yes"),
+            (MigrationPhase::Aborted, false, "NO", "NO"),
+            (MigrationPhase::Failed, false, "NO", "NO"),
+        ];
+        for (phase, is_migration_stalled, writes, reads) in cases {
+            let (migration_phase, availability) = (phase.into(), Availability::Available.into());
+            let topology =
+                TopologyResponse { migration_phase, is_migration_stalled, availability, ..Default::default() };
+            let text = overview(&topology).join("\n");
+            let lines = [format!("Writes:    {writes}"), format!("Reads:     {reads}"), phase.name()];
+            assert!(lines.iter().all(|line| text.contains(line)), "{text}");
         }
     }
 

@@ -113,6 +113,7 @@ to_json!(
         .always("quorum", topology.quorum)
         .always("feature_level", topology.feature_level)
         .message("replication", topology.replication.as_ref())
+        .unless_zero("migration_phase", topology.migration_phase().name().replace("none", ""))
         .always("members", list(&topology.members))
         .always("zones", list(&topology.zones))
         .always("tolerates_any_zone_loss", topology.tolerates_any_zone_loss)

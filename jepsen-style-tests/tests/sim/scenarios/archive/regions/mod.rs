@@ -1,6 +1,7 @@
 //! Scenarios of a primary and its secondaries. Each also checks that they are equal at equal positions.
 
 pub mod following;
+pub mod migration;
 pub mod promotion;
 
 use std::ops::Range;
@@ -31,10 +32,7 @@ async fn violations_of<const N: usize>(
     options: [ClusterOptions; N],
     test: impl AsyncFnOnce(&Regions) + Send + 'static,
 ) -> Vec<Violation> {
-    let cluster = |(index, options): (usize, ClusterOptions)| {
-        let scope = Scope { classes: Vec::new(), faults: Duration::ZERO, zones: Some(options.zones.clone()) };
-        (FaultPlan::draw(0, &scope), Regions::options(Region(index), options))
-    };
+    let cluster = |(index, options)| without_faults(Regions::options(Region(index), options));
     let clusters = options.into_iter().enumerate().map(cluster).collect();
     let (compared, violations) = Regions::run(trace.clone(), clusters, async move |regions| {
         regions.init_primary(EAST).await;
@@ -48,6 +46,11 @@ async fn violations_of<const N: usize>(
     assert!(compared > 0, "the clusters were never compared");
     trace.log(format!("the clusters were compared at {compared} positions"));
     violations
+}
+
+fn without_faults(options: ClusterOptions) -> (FaultPlan, ClusterOptions) {
+    let scope = Scope { classes: Vec::new(), faults: Duration::ZERO, zones: Some(options.zones.clone()) };
+    (FaultPlan::draw(0, &scope), options)
 }
 
 fn two_clusters() -> [ClusterOptions; 2] {

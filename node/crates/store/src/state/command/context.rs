@@ -1,13 +1,14 @@
 //! Reads and writes of one command.
 
 use bytes::Bytes;
-use holdfast_base::types::{KeyRange, LeaseId, Revision, deletion_weight};
+use holdfast_base::types::{KeyRange, LeaseId, Revision, deletion_weight, value_checksum};
 use holdfast_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
 };
 use holdfast_proto::log::DeferredRange;
 use holdfast_proto::log::rejection::Reason;
-use holdfast_proto::mvccpb::KeyValue;
+use holdfast_proto::mvccpb::event::EventType;
+use holdfast_proto::mvccpb::{Event, KeyValue};
 
 use super::error::CommandError;
 use crate::lease;
@@ -91,6 +92,21 @@ impl<'s, 'v> CommandContext<'s, 'v> {
         }
         self.gaps.record_deletion(&keys);
         Ok(DeleteRangeResponse { header: self.header(), deleted: found.len() as i64, prev_kvs })
+    }
+
+    /// Repeats an event of another store. Returns false if the key was in another state there.
+    pub fn replay(&mut self, event: &Event) -> Result<bool, CommandError> {
+        let kv = event.kv.as_ref().ok_or(CommandError::Unknown)?;
+        let previous = mvcc::key_meta(self.overlay, &kv.key)?;
+        if event.r#type() == EventType::Delete {
+            return Ok(previous.inspect(|meta| self.delete(&kv.key, meta)).is_some());
+        }
+        let new =
+            NewValue { value: &kv.value, checksum: value_checksum(&kv.key, &kv.value), lease: lease_id(kv.lease) };
+        self.writer.put(self.overlay, &kv.key, new, previous.as_ref());
+        self.move_to_lease(&kv.key, previous.and_then(|meta| meta.lease), new.lease);
+        let expected = previous.map_or((kv.mod_revision, 1), |meta| (meta.create_revision.0, meta.version + 1));
+        Ok((kv.create_revision, kv.version) == expected)
     }
 
     /// Only the response needs them. Empty if it is incomplete.

@@ -5,6 +5,7 @@
 
 pub(super) mod context;
 pub(super) mod error;
+mod leases;
 
 use std::time::Duration;
 

@@ -24,7 +24,7 @@ use holdfast_proto::mvccpb::KeyValue;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
-use super::{EntryRole, load, reject};
+use super::{EntryRole, LOGIN_ROW, load, reject};
 use crate::auth::{self, AuthState, TokenKeys};
 use crate::mvcc::{self, AsOf, EventKind, EventRevision, ReadError, RevisionBounds};
 use crate::policy;
@@ -42,13 +42,14 @@ const ROW_BYTES: usize = 100;
 type RowRange = (Column, &'static [u8], Option<&'static [u8]>);
 
 /// The rows without revisions that a secondary has from its primary. Commands in the log refer to their positions.
-const ROW_RANGES: [RowRange; 6] = [
+const ROW_RANGES: [RowRange; 7] = [
     (Column::Lease, &[], None),
     (Column::LeaseKey, &[], None),
     (Column::Times, &[], None),
     (Column::Idempotency, &[], None),
     (Column::Meta, policy::POLICY, Some(policy::ROWS_END)),
     (Column::Auth, &[], None),
+    (Column::Meta, LOGIN_ROW, Some(b"migration-login\0")),
 ];
 
 /// The next command for the state `own`. `base` must have no garbage, and `at_base` is its [`super::follower_of`].
@@ -224,11 +225,11 @@ impl ApplyRun<'_> {
                 RevisionBounds { revision: Revision(end.revision), compacted: end.compacted_revision.map(Revision) };
         }
         self.leader_unix_ms = end.leader_unix_ms;
-        let Replication { epoch, following, .. } = end.replication.clone().unwrap_or_default();
+        let Replication { epoch, following, migration, .. } = end.replication.clone().unwrap_or_default();
         let own = std::mem::replace(self.following(), following.unwrap_or_default());
         let following = self.following();
         (following.delay_ms, following.comparison) = (own.delay_ms, own.comparison);
-        self.replication.epoch = epoch;
+        (self.replication.epoch, self.replication.migration) = (epoch, migration);
         (self.role, self.effects.is_seeded) = (EntryRole::Changed, true);
     }
 }

@@ -13,11 +13,13 @@
 //!   demoted one go back (`roles.rs`).
 //! - A forced promotion forks the history, and jumps the revision. A cluster that is beyond the fork is superseded.
 //! - A secondary crosses a gap in the log by importing the difference to a later base (`import.rs`).
+//! - While a primary moves in from another store, it executes no writes either (`migration.rs`).
 //!
 //! A secondary has its own log position, members, alarms and keys of tokens. All other rows are the primary's.
 
 mod follow;
 mod import;
+mod migration;
 mod roles;
 #[cfg(test)]
 mod tests;
@@ -34,6 +36,8 @@ use prost::Message as _;
 
 pub use self::follow::members_of;
 pub use self::import::{hash_replicated, next_import};
+pub(super) use self::migration::LOGIN_ROW;
+pub use self::migration::migration_login;
 use super::alarm::Alarms;
 use super::command::error::CommandError;
 use super::machine::ApplyRun;
@@ -79,7 +83,7 @@ pub(super) fn store(overlay: &mut Overlay<'_>, replication: &Replication) {
 
 /// The row of a secondary whose state is this one of `cluster`. If that is a secondary too, both have the same primary.
 pub fn follower_of(view: &dyn View, mut cluster: ReplicatedCluster) -> Result<Replication, EngineError> {
-    let Replication { epoch, following, marked_jump, .. } = load(view)?;
+    let Replication { epoch, following, marked_jump, migration, .. } = load(view)?;
     let (epoch, following) = match following {
         Some(following) => (epoch, Following { delay_ms: 0, comparison: None, ..following }),
         None => {
@@ -92,7 +96,7 @@ pub fn follower_of(view: &dyn View, mut cluster: ReplicatedCluster) -> Result<Re
             (Some(Epoch { primary: Some(cluster), ..epoch }), following)
         }
     };
-    Ok(Replication { epoch, following: Some(following), marked_jump, ..Replication::default() })
+    Ok(Replication { epoch, following: Some(following), marked_jump, migration, ..Replication::default() })
 }
 
 /// From where a secondary would follow this cluster.
@@ -110,8 +114,8 @@ impl ApplyRun<'_> {
     /// The fence: rejects what only a primary executes.
     pub(super) fn check_role(&self, request: &Request) -> Result<(), CommandError> {
         let is_executed = match (self.role, request) {
-            (EntryRole::Primary | EntryRole::Followed, _) => true,
             (EntryRole::Changed, _) => false,
+            (EntryRole::Primary | EntryRole::Followed, _) if !self.replication.is_migrating() => true,
             (_, Request::Alarm(_) | Request::RaiseFeatureLevel(_) | Request::ReplicationChange(_)) => true,
             (_, Request::AuthChange(request)) => match request.change {
                 Some(AuthChange::AddTokenKey(_) | AuthChange::RotateTokenSecret(_)) => true,
@@ -119,7 +123,7 @@ impl ApplyRun<'_> {
                 Some(AuthChange::Enable(_)) => self.auth.is_enabled,
                 _ => false,
             },
-            (EntryRole::Secondary, _) => mutant_active!(DemotedClusterWrites),
+            _ => mutant_active!(DemotedClusterWrites),
         };
         if is_executed { Ok(()) } else { Err(CommandError::rejected(Reason::NotPrimary, "")) }
     }
@@ -149,7 +153,8 @@ impl ApplyRun<'_> {
             Change::Supersede(by) => self.supersede(log_id, by)?,
             Change::MarkedJump(jump) => self.replication.marked_jump = *jump,
             Change::Demote(demote) if is_of_primary => self.demote(log_id, demote)?,
-            Change::Demote(_) => return reject("the cluster is not the primary"),
+            Change::Migrate(change) if is_of_primary => self.migrate(change)?,
+            Change::Demote(_) | Change::Migrate(_) => return reject("the cluster is not the primary"),
             _ if is_of_primary => return reject("the cluster is the primary"),
             Change::Follow(follow) => self.follow(follow)?,
             Change::Import(import) => self.import(import)?,

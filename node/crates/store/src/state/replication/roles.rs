@@ -14,6 +14,9 @@ use crate::state::new_cluster::{reset_lease_checkpoints, revoke_tokens};
 impl ApplyRun<'_> {
     /// On the primary, and on each secondary that applies its entry.
     pub(super) fn demote(&mut self, log_id: LogId, demote: &Demote) -> Result<(), CommandError> {
+        if self.replication.migration.as_ref().is_some_and(|it| it.has_login() || self.replication.is_migrating()) {
+            return reject("a migration is not finished; see `holdfastctl migrate status`");
+        }
         if self.role == EntryRole::Primary {
             let cluster = demote.cluster.clone().unwrap_or_default();
             let epoch = self.replication.epoch.get_or_insert_with(|| Epoch::first(cluster.clone()));
@@ -45,6 +48,9 @@ impl ApplyRun<'_> {
     pub(super) fn promote(&mut self, log_id: LogId, promote: &Promote) -> Result<(), CommandError> {
         self.check_position(promote.after_index)?;
         self.check_not_seeding()?;
+        if self.replication.is_migrating() {
+            return reject("the primary had not cut over, so the source of its migration has all writes; use that");
+        }
         self.check_promotion(promote)?;
         let (last, superseded_by) =
             (self.replication.epoch.clone().unwrap_or_default(), self.replication.superseded_by());
@@ -114,6 +120,7 @@ impl ApplyRun<'_> {
         let reset = reset.into_iter().map(|id| LeaseChange::Checkpointed(Checkpoint { id, remaining: None }));
         self.effects.lease_changes.extend(reset);
         if epoch.is_forced {
+            self.forget_migration();
             self.auth = revoke_tokens(&mut self.overlay)?;
             self.effects.auth = Some(self.auth.clone());
             if !self.machine.is_witness && !mutant_active!(PromotionWithoutJump) {

@@ -1,5 +1,7 @@
 //! Several states, whose logs the tests connect by hand.
 
+mod migration;
+
 use std::sync::Arc;
 
 use holdfast_base::rt::TestRng;

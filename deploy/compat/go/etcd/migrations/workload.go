@@ -1,0 +1,244 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	. "holdfast/compat/etcd/harness"
+)
+
+const (
+	registerPrefix = appPrefix + "register/"
+	leasedPrefix   = appPrefix + "leased/"
+	// Its event ends the watches.
+	lastKey = appPrefix + "last"
+
+	operationInterval = 30 * time.Millisecond
+	renewalInterval   = 500 * time.Millisecond
+	leaseTTL          = 4 * time.Second
+	// In seconds. A session must last through all kills.
+	sessionTTL = 30
+)
+
+// workload runs the clients, and records their history.
+type workload struct {
+	*loops
+	watching sync.WaitGroup
+	mutex    sync.Mutex
+	history  history
+}
+
+func (w *workload) record(change func(*history)) {
+	w.mutex.Lock()
+	defer w.mutex.Unlock()
+	change(&w.history)
+}
+
+func registerKey(number int) string { return fmt.Sprint(registerPrefix, number) }
+
+func toRegister(kvs ...*mvccpb.KeyValue) register {
+	if len(kvs) == 0 || kvs[0] == nil {
+		return register{}
+	}
+	return register{string(kvs[0].Value), kvs[0].CreateRevision, kvs[0].ModRevision, kvs[0].Version}
+}
+
+// execute sends an operation, and fills in its answer.
+func execute(ctx context.Context, c *client, op *operation) (err error) {
+	key := registerKey(op.Key)
+	var txn *clientv3.TxnResponse
+	switch op.Kind {
+	case kindGet:
+		response, err := c.Get(ctx, registerPrefix, clientv3.WithPrefix())
+		if err != nil {
+			return err
+		}
+		op.Revision = response.Header.Revision
+		for number := range registerCount {
+			isOther := func(kv *mvccpb.KeyValue) bool { return string(kv.Key) != registerKey(number) }
+			op.Seen[number] = toRegister(slices.DeleteFunc(slices.Clone(response.Kvs), isOther)...)
+		}
+		return nil
+	case kindPut:
+		response, err := c.Put(ctx, key, op.Value, clientv3.WithPrevKV())
+		if err == nil {
+			op.Revision, op.HasWritten, op.Seen[op.Key] = response.Header.Revision, true, toRegister(response.PrevKv)
+		}
+		return err
+	case kindSwap:
+		txn, err = c.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", op.Expected)).
+			Then(clientv3.OpGet(key), clientv3.OpPut(key, op.Value)).Else(clientv3.OpGet(key)).Commit()
+	case kindPutAndDelete:
+		deletion := clientv3.OpDelete(registerKey(op.nextKey()))
+		txn, err = c.Txn(ctx).Then(clientv3.OpGet(key), clientv3.OpPut(key, op.Value), deletion).Commit()
+	}
+	if err == nil {
+		op.Revision, op.HasWritten = txn.Header.Revision, txn.Succeeded
+		op.Seen[op.Key] = toRegister(txn.Responses[0].GetResponseRange().Kvs...)
+	}
+	return err
+}
+
+// isTransient is true for the errors that a kill may cause.
+func isTransient(err error) bool {
+	code := status.Code(err)
+	if known, ok := errors.AsType[rpctypes.EtcdError](err); ok {
+		code = known.Code()
+	}
+	// etcd reports its own timeout as Unknown.
+	return code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Canceled ||
+		errors.Is(err, context.DeadlineExceeded) || status.Convert(err).Message() == context.DeadlineExceeded.Error()
+}
+
+func (w *workload) useRegisters(c *client, number int, kinds ...string) {
+	var known [registerCount]register
+	w.repeat(operationInterval, func() {
+		op := operation{Client: number, Kind: kinds[rand.IntN(len(kinds))], Key: rand.IntN(registerCount), Call: now()}
+		op.Value, op.Expected = fmt.Sprintf("%d/%d", number, op.Call), known[op.Key].ModRevision
+		op.IsAtHoldfast, op.Seen = c.hasMoved.Load(), map[int]register{}
+		_, err := request(func(ctx context.Context) (any, error) { return nil, execute(ctx, c, &op) })
+		op.Return = now()
+		if err != nil {
+			op.Error, op.IsFenced = err.Error(), errors.Is(err, rpctypes.ErrCorrupt)
+			if op.IsAtHoldfast && !isTransient(err) {
+				log.Fatalf("client %d: %s failed at Holdfast: %v", number, op.Kind, err)
+			}
+		}
+		for key, seen := range op.Seen {
+			known[key] = seen
+		}
+		w.record(func(h *history) { h.Operations = append(h.Operations, op) })
+	})
+}
+
+// watch receives events until lastKey is written. The client resumes by itself, except after an error of its login
+// for the new stream: clientv3 does not recognize that one as transient.
+func (w *workload) watch(c *client, number int) {
+	next := w.history.First
+	open := func() clientv3.WatchChan {
+		return c.Watch(context.Background(), appPrefix, clientv3.WithPrefix(), clientv3.WithRev(next))
+	}
+	for responses := open(); ; {
+		response, isOpen := <-responses
+		err := response.Err()
+		// A member of etcd that has just restarted may lack a new token.
+		hasLostToken := err != nil && strings.HasSuffix(err.Error(), rpctypes.ErrInvalidAuthToken.Error())
+		if err != nil && c.Password != "" && (isTransient(err) || hasLostToken && !c.hasMoved.Load()) {
+			log.Printf("client %d opens a new watch: %v", number, err)
+			responses = open()
+		} else if err != nil || !isOpen {
+			log.Fatalf("client %d: the watch has ended: %v", number, err)
+		}
+		for _, e := range response.Events {
+			received := event{change{string(e.Kv.Key), e.Type == mvccpb.DELETE, e.Kv.Lease, toRegister(e.Kv)}, now()}
+			w.record(func(h *history) { h.Watches[number] = append(h.Watches[number], received) })
+			if next = e.Kv.ModRevision + 1; received.Key == lastKey {
+				return
+			}
+		}
+	}
+}
+
+// watchedRevision returns a revision that all watches have received.
+func (w *workload) watchedRevision() int64 {
+	var revisions []int64
+	w.record(func(h *history) {
+		for _, events := range h.Watches {
+			revisions = append(revisions, h.First-1)
+			if len(events) > 0 {
+				revisions[len(revisions)-1] = events[len(events)-1].ModRevision
+			}
+		}
+	})
+	return slices.Min(revisions)
+}
+
+// useLeases puts a key with a new lease, renews it for a lifetime, and then revokes it or lets it expire.
+func (w *workload) useLeases(c *client, lifetime func() time.Duration) {
+	w.repeat(pollInterval, func() {
+		l := lease{Renewed: now(), Revoked: never, Missed: never}
+		grant, err := request(func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
+			return c.Grant(ctx, int64(leaseTTL.Seconds()))
+		})
+		if err != nil {
+			return
+		}
+		l.Key, l.Granted = fmt.Sprintf("%s%x", leasedPrefix, grant.ID), now()
+		_, err = request(func(ctx context.Context) (any, error) {
+			return c.Put(ctx, l.Key, "", clientv3.WithLease(grant.ID))
+		})
+		end := now() + lifetime()
+		for !errors.Is(err, rpctypes.ErrLeaseNotFound) && now() < end && w.sleep(renewalInterval) {
+			call := now()
+			_, err = request(func(ctx context.Context) (any, error) { return c.KeepAliveOnce(ctx, grant.ID) })
+			if err == nil {
+				l.Renewed = call
+			}
+		}
+		if errors.Is(err, rpctypes.ErrLeaseNotFound) {
+			l.Missed = now()
+		} else if rand.IntN(2) == 0 {
+			l.Revoked = now()
+			request(func(ctx context.Context) (any, error) { return c.Revoke(ctx, grant.ID) })
+		}
+		w.record(func(h *history) { h.Leases = append(h.Leases, l) })
+	})
+}
+
+// useLock acquires a lock again and again. After an error it takes a new session, because a late deletion would
+// release the key of the old one.
+func (w *workload) useLock(c *client, name string, duration time.Duration) {
+	w.repeat(pollInterval, func() {
+		grant := retry("a session", func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
+			return c.Grant(ctx, sessionTTL)
+		})
+		session := Must(concurrency.NewSession(c.Client, concurrency.WithLease(grant.ID)))
+		for w.holdLock(c, concurrency.NewMutex(session, appPrefix+name), name, duration) == nil {
+		}
+		if session.Ctx().Err() != nil {
+			log.Fatalf("the session %x has ended", grant.ID)
+		}
+		session.Orphan()
+		retry("the end of a session", func(ctx context.Context) (any, error) {
+			if _, err := c.Revoke(ctx, grant.ID); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
+				return nil, err
+			}
+			return nil, nil
+		})
+	})
+}
+
+func (w *workload) holdLock(c *client, mutex *concurrency.Mutex, name string, duration time.Duration) error {
+	if err := mutex.Lock(w.ctx); errors.Is(err, concurrency.ErrSessionExpired) {
+		log.Fatalf("%s was deleted while it waited", mutex.Key())
+	} else if err != nil {
+		return err
+	}
+	held := hold{Lock: name, From: now()}
+	w.sleep(duration)
+	owner := retry("the owner of a lock", func(ctx context.Context) (*clientv3.TxnResponse, error) {
+		// A transaction without operations would be a serializable read.
+		return c.Txn(ctx).If(mutex.IsOwner()).Then(clientv3.OpGet(mutex.Key())).Commit()
+	})
+	if !owner.Succeeded {
+		log.Fatalf("%s was deleted while it held the lock, before revision %d", mutex.Key(), owner.Header.Revision)
+	}
+	held.To = now()
+	w.record(func(h *history) { h.Holds = append(h.Holds, held) })
+	_, err := request(func(ctx context.Context) (any, error) { return nil, mutex.Unlock(ctx) })
+	return err
+}
