@@ -365,6 +365,8 @@ step_migrate() {
         --listen-client-urls "$source" --advertise-client-urls "$source" </dev/null >"$KUBE_DIR/log/etcd.log" 2>&1
     eventually 60 on_etcd put key first
     on_etcd user add "root:$password"
+    on_etcd role add root
+    on_etcd user grant-role root root
     on_etcd auth enable
 
     kubectl create secret generic etcd-root --from-literal "password=$password"
