@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use protox::prost::Message;
 
-/// Internal formats: the Raft log, the archive and the protocol between members. All other files are client APIs.
-const OWN: [&str; 3] = ["holdfast/archive.proto", "holdfast/log.proto", "holdfast/peer.proto"];
+/// The Raft log, the archive, and the protocols with members and plugins. All other files are client APIs.
+const OWN: [&str; 4] = ["holdfast/archive.proto", "holdfast/log.proto", "holdfast/peer.proto", "grpc/kms.proto"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
@@ -14,10 +14,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "etcd/auth.proto",
         "etcd/auth_rpc.proto",
         "grpc/health.proto",
+        "grpc/kms.proto",
         "etcd/lock.proto",
         "etcd/election.proto",
         "holdfast/fencing.proto",
         "holdfast/policy.proto",
+        "holdfast/inspect.proto",
         "holdfast/log.proto",
         "holdfast/v1.proto",
         "holdfast/operations.proto",
@@ -43,8 +45,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Keeps clients generic over their channel, so that the simulator can use its own network.
         .build_transport(false)
         .bytes(".")
-        // It has secrets.
-        .skip_debug([".holdfast.v1.SourceLogin"])
+        // They have secrets.
+        .skip_debug([".holdfast.v1.SourceLogin", ".holdfast.v1.KeyringRequest", ".holdfast.archive.v1.DataKey"])
+        .skip_debug([".holdfast.archive.v1.DataKeys"])
         .compile_fds(descriptors)?;
     for entry in std::fs::read_dir(out)? {
         let path = entry?.path();

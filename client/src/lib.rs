@@ -141,6 +141,16 @@
 //! # }
 //! ```
 //!
+//! A key that only has to expire needs no lease of the caller's. See [`Put::ttl`].
+//!
+//! ```no_run
+//! # use std::time::Duration;
+//! # async fn example(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
+//! client.put("codes/ann", "4711").ttl(Duration::from_secs(30)).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! # Locks and elections
 //!
 //! ```no_run
@@ -224,6 +234,7 @@ pub use admin::diagnosis::Diagnosis;
 pub use admin::policy::{Limit, Switch, Tenant};
 pub use admin::replication::LostWritesEvent;
 pub use admin::replication::switchover::{Switched, Switchover, SwitchoverError};
+pub use admin::restore::copy::{ImportOptions, ImportOutcome, PrefixExport};
 pub use admin::restore::{KeyDifference, KeyOutcome, PrefixRestore, RestoreEvent, RestoreSummary};
 pub use admin::scrub::ScrubPace;
 pub use admin::snapshot::{SavedSnapshot, SnapshotDownload};
@@ -243,7 +254,9 @@ pub use coordination::session::Session;
 pub use error::{Error, ExecutionStatus};
 /// The generated protobuf messages.
 pub use holdfast_proto as proto;
+pub use keys::expiring::{ExpiringPut, ExpiringPutResponse};
 pub use keys::kv::{Compact, Delete, Get, Order, Put, SortBy};
+pub use keys::past::PastRange;
 pub use keys::range::prefix_end;
 pub use keys::read::MaybeStale;
 pub use keys::txn::{Compare, CompareBuilder, Number, Op, Txn, Value};

@@ -12,7 +12,7 @@ weed=${WEED:-weed}
 tests() { cargo test --workspace --test process -- --nocapture --test-threads=1 "$@"; }
 
 echo "== a directory"
-tests --include-ignored archive::
+tests --include-ignored archive:: --skip attacked_bucket
 
 if ! command -v "$weed" >/dev/null; then
     echo "skipped: SeaweedFS is not installed (conda-forge has the package seaweedfs)"
@@ -26,3 +26,8 @@ tests conditional_put
 tests deleted_prefix lost_cluster
 HOLDFAST_KILL_ROUNDS=${ROUNDS:-30} HOLDFAST_TEST_KILL_INTERVAL_S=20 HOLDFAST_TEST_TARGETS=${TARGETS:-1000} \
     tests leaders_were_killed
+
+echo "== S3 with versions"
+s3_put "archive?versioning=" --data \
+    '<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>'
+tests --ignored attacked_bucket

@@ -21,7 +21,10 @@ END
     >"$folder/log" 2>&1 &
 server=$!
 trap 'kill -9 "$server" || true; rm -rf "$folder"' EXIT
-curl --silent --show-error --fail --retry 60 --retry-delay 1 --retry-all-errors --aws-sigv4 aws:amz:us-east-1:s3 \
-    --user test:secret --request PUT "http://127.0.0.1:$((port + 3))/archive" 2>"$folder/curl.log" ||
-    { tail -n 5 "$folder/curl.log" "$folder/log" >&2; exit 1; }
+s3_put() { # <path> <arguments of curl>...
+    curl --silent --show-error --fail --retry 60 --retry-delay 1 --retry-all-errors --aws-sigv4 aws:amz:us-east-1:s3 \
+        --user test:secret --request PUT "http://127.0.0.1:$((port + 3))/$1" "${@:2}" 2>"$folder/curl.log" ||
+        { tail -n 5 "$folder/curl.log" "$folder/log" >&2; exit 1; }
+}
+s3_put archive
 export HOLDFAST_TEST_ARCHIVE_URL=s3://archive HOLDFAST_TEST_ARCHIVE_OPTIONS=$folder/options

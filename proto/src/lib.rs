@@ -5,6 +5,7 @@
 //!                                      authpb
 //!            lock, election.proto   -> v3lockpb, v3electionpb
 //! grpc/      health.proto           -> health                   probes and load balancers
+//!            kms.proto              -> kms                      Kubernetes' key management plugins
 //! holdfast/  log.proto              -> log                      contents of the Raft log, on disk
 //!            peer.proto             -> peer                     protocol between members
 //!            archive.proto          -> archive                  objects of the archive
@@ -22,6 +23,9 @@
 // Doc comments of generated code come from the `.proto` files, which are not Markdown.
 #![allow(rustdoc::all, clippy::all)]
 
+#[cfg(feature = "encryption")]
+#[doc(hidden)]
+pub mod encryption;
 mod member_role;
 pub mod metadata;
 mod migration;
@@ -55,6 +59,11 @@ pub mod v3lockpb {
 }
 pub mod v3electionpb {
     tonic::include_proto!("v3electionpb");
+}
+
+#[doc(hidden)]
+pub mod kms {
+    tonic::include_proto!("v2");
 }
 
 pub mod health {
@@ -93,3 +102,9 @@ pub use holdfast::log::v1 as log;
 #[doc(hidden)]
 pub use holdfast::peer::v1 as peer;
 pub use holdfast::v1;
+
+impl std::fmt::Debug for v1::KeyringRequest {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("KeyringRequest").field("action", &self.action).field("id", &self.id).finish_non_exhaustive()
+    }
+}

@@ -7,7 +7,9 @@ use chrono::{DateTime, Local, NaiveDateTime, NaiveTime, TimeZone};
 use crate::v1::restore_target::Point;
 use crate::v1::{ArchivedCluster, BackupProgress, RestorableRange, RestoreTarget};
 
-const FORMS: &str = "use latest, revision 1234, 14:31, 14:31:05, 2025-06-30 14:31 or 2025-06-30T14:31:05Z";
+const FORMS: &str =
+    "use latest, revision 1234, 14:31, 14:31:05, 2025-06-30 14:31, 2025-06-30T14:31:05Z, or a time ago like 5m";
+const AGE_UNITS_S: [(char, i64); 4] = [('d', 86_400), ('h', 3600), ('m', 60), ('s', 1)];
 const BAR_WIDTH: u64 = 20;
 
 impl RestoreTarget {
@@ -22,6 +24,7 @@ impl RestoreTarget {
     }
 
     /// Parses `latest`, `revision N` or `[time] T`. A time without an offset is local, and one without a date is today.
+    /// `90s`, `5m`, `1h30m` and `1d` are that long ago.
     ///
     /// # Errors
     /// What is wrong, and the accepted forms.
@@ -47,7 +50,22 @@ impl RestoreTarget {
     }
 }
 
+/// In seconds. Each unit occurs at most once, the largest first.
+fn parse_age(text: &str) -> Option<i64> {
+    let (mut rest, mut age_s) = (text, 0);
+    for (unit, unit_s) in AGE_UNITS_S {
+        if let Some((number, after)) = rest.split_once(unit) {
+            age_s += i64::from(number.parse::<u32>().ok()?) * unit_s;
+            rest = after;
+        }
+    }
+    (rest.is_empty() && !text.is_empty()).then_some(age_s)
+}
+
 fn parse_time<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Result<i64, String> {
+    if let Some(age_s) = parse_age(text) {
+        return Ok(now.timestamp() - age_s);
+    }
     let spaced = text.replacen('T', " ", 1);
     let mut with_offset = ["%F %T%.f%#z", "%F %R%#z"].iter().map(|form| DateTime::parse_from_str(&spaced, form));
     if let Some(time) = with_offset.find_map(Result::ok) {
@@ -137,6 +155,9 @@ mod tests {
             ("revision:17", "revision 17"),
             ("14:31", "2025-06-30T12:31:00Z"),
             ("time 14:31:05", "2025-06-30T12:31:05Z"),
+            ("90s", "2025-06-30T12:58:30Z"),
+            ("1h30m", "2025-06-30T11:30:00Z"),
+            ("time 2d", "2025-06-28T13:00:00Z"),
             ("2025-06-29 23:59", "2025-06-29T21:59:00Z"),
             ("2025-06-29T23:59:01.750Z", "2025-06-29T23:59:01Z"),
             ("2025-06-29T23:59-05:00", "2025-06-30T04:59:00Z"),
@@ -150,6 +171,10 @@ mod tests {
         for text in ["", "1431", "revision", "revision 0", "revision -3", "25:00", "yesterday", "2025-06-29"] {
             assert!(parse(text).unwrap_err().contains("use latest"), "{text}");
         }
+        for text in ["m", "-5m", "5ms", "5M", "1.5h", "30m1h", "1h30"] {
+            assert!(parse(text).unwrap_err().contains("a time ago"), "{text}");
+        }
+        assert!(parse("99999d").unwrap_err().contains("before 1970"));
         assert!(parse("15:01").unwrap_err().contains("future"));
     }
 

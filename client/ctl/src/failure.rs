@@ -109,6 +109,11 @@ impl Failure {
         Self::new(BAD_CONNECTION, "")
     }
 
+    /// A signal has ended a command that is safe to repeat.
+    pub(crate) fn by_signal() -> Self {
+        Self::new(BAD_CONNECTION, "interrupted")
+    }
+
     /// A member has damaged or different data. The output names it.
     pub(crate) fn members_differ() -> Self {
         Self::new(MEMBERS_DIFFER, "")
@@ -172,7 +177,7 @@ fn hints(error: &Error, advice: Advice) -> Vec<&'static str> {
     }
     hints.extend(hint(error));
     if advice.may_read_locally && [NO_LEADER, NOT_PRIMARY].iter().any(|cause| error.message().contains(cause)) {
-        hints.push("`get --consistency=s` reads the state of one member, which may be outdated");
+        hints.push("with `--consistency=s`, the command reads the state of one member, which may be outdated");
     }
     hints
 }
@@ -188,8 +193,8 @@ fn hint(error: &Error) -> Option<&'static str> {
         ),
         (
             "database space exceeded",
-            "`topology` shows the cause: start members that are down, free full disks, or delete keys and run \
-             `compaction` and `defrag`",
+            "`topology` shows the cause: start members that are down, free full disks, or delete keys (`du` shows the \
+             largest) and run `compaction` and `defrag`",
         ),
         ("required revision has been compacted", "use a newer revision; `endpoint status` shows the current one"),
         ("corrupt cluster", "the CORRUPT alarm blocks writes: see docs/runbooks/corrupt-alarm.md"),

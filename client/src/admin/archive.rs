@@ -6,11 +6,12 @@ use holdfast_proto::v1::backup_client::BackupClient;
 use holdfast_proto::v1::backup_update::Update;
 use holdfast_proto::v1::verify_archive_request::Level;
 use holdfast_proto::v1::{
-    ArchiveListing, ArchivedBase, BackupProgress, BackupStatusRequest, BackupStatusResponse, BackupUpdate,
-    CreateBaseRequest, DoctorReport, DoctorRequest, DrillReport, DrillRequest, FindRevisionRequest, ListArchiveRequest,
-    PruneArchiveRequest, PruneReport, VerifyArchiveRequest, VerifyReport,
+    ArchiveListing, ArchivedBase, ArchivedHistory, BackupProgress, BackupStatusRequest, BackupStatusResponse,
+    BackupUpdate, CreateBaseRequest, DoctorReport, DoctorRequest, DrillReport, DrillRequest, FindRevisionRequest,
+    KeyringListing, KeyringRequest, ListArchiveRequest, PruneArchiveRequest, PruneReport, ReadArchivedHistoryRequest,
+    VerifyArchiveRequest, VerifyReport,
 };
-use tonic::{Response, Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
 use crate::admin::long_operation::{interrupted, next_message};
 use crate::call::Route;
@@ -109,6 +110,18 @@ impl Client {
         restore_drill() = drill(DrillRequest {}) -> Drill(DrillReport)
     }
 
+    operation! {
+        /// Versions of a key before a revision, back to the last base before it. A member restores that base, which may
+        /// take minutes. Needs the role root.
+        archived_history(request: &ReadArchivedHistoryRequest)
+            = read_history(request.clone()) -> History(ArchivedHistory)
+    }
+
+    operation! {
+        /// Lists or changes the keys of an encrypted archive, and returns them as they are afterwards.
+        archive_keyring(request: &KeyringRequest) = keyring(request.clone()) -> Keyring(KeyringListing)
+    }
+
     pub(crate) async fn start_archive_operation<F>(
         &self,
         send: impl Fn(BackupClient<Channel>) -> F,
@@ -120,4 +133,12 @@ impl Client {
         let send = |channel| send(BackupClient::new(channel).max_decoding_message_size(bytes_max));
         self.open_stream(&Target::Any, send).await.map(Updates)
     }
+}
+
+/// Adds to an error of the archive why that was needed.
+pub(crate) fn explain(reason: &str, error: Error) -> Error {
+    let Error::Rejected { code, message } = error else { return error };
+    let [reason, message] = [reason, &message].map(|text| text.trim_start_matches("holdfast: "));
+    let message = if code == Code::PermissionDenied { "that needs the role root" } else { message };
+    Error::Rejected { code, message: format!("{reason}, and the archive cannot be used: {message}") }
 }

@@ -2,7 +2,7 @@
 //!
 //! | purpose | modules |
 //! |---|---|
-//! | observe a cluster | `diagnosis`, `topology`, `operations`, `scrub` |
+//! | observe a cluster | `diagnosis`, `topology`, `operations`, `inspect`, `scrub` |
 //! | change members or settings | `bootstrap`, `cluster`, `maintenance`, `upgrade`, `policy` |
 //! | save and restore data | `archive`, `snapshot`, `restore` |
 //! | switch to another cluster | `replication`, `migration` |
@@ -11,11 +11,12 @@
 //! their progress (`long_operation`) have a timeout for each message, and none for the whole. Users and roles are in
 //! `crate::auth`, with the login.
 
-mod archive;
+pub(crate) mod archive;
 mod bootstrap;
 pub(crate) mod cluster;
 pub(crate) mod diagnosis;
-mod long_operation;
+mod inspect;
+pub(crate) mod long_operation;
 mod maintenance;
 mod migration;
 mod operations;

@@ -6,7 +6,8 @@ use std::time::Duration;
 use holdfast_proto::v1::inject_fault_request::Fault;
 use holdfast_proto::v1::operations_client::OperationsClient;
 use holdfast_proto::v1::{
-    EventsRequest, EventsResponse, InjectFaultRequest, RecordEventRequest, TrafficRequest, TrafficResponse,
+    EventsRequest, EventsResponse, InjectFaultRequest, RecordEventRequest, SecurityRequest, SecurityResponse,
+    TrafficRequest, TrafficResponse,
 };
 
 use crate::call::Route;
@@ -17,7 +18,7 @@ use crate::{Client, Error};
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 impl Client {
-    /// The events of all members in a period of Unix milliseconds. Needs the role root, and no quorum.
+    /// The events of all members in a period of Unix milliseconds. Needs the role `holdfast:monitor`, and no quorum.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if no member answers.
@@ -29,7 +30,7 @@ impl Client {
         self.unary(Route::read(), request, send).await
     }
 
-    /// Adds an event to the journal. `kind` is `restore`, `upgrade` or `gameday`. Needs the role root.
+    /// Adds an event to the journal. `kind` is `restore`, `upgrade` or `gameday`. Needs the role `holdfast:operator`.
     ///
     /// # Errors
     /// Rejected for another kind, a message of more than 100 bytes, or a detail of more than 2000.
@@ -48,6 +49,15 @@ impl Client {
         let seconds = u32::try_from(period.as_secs()).unwrap_or(u32::MAX);
         let send = |channel, request| async move { OperationsClient::new(channel).traffic(request).await };
         self.unary(Route::read(), TrafficRequest { seconds, to_unix_s: to_unix_s.unwrap_or(0) }, send).await
+    }
+
+    /// Checks the member at `endpoint` against the checklist of SECURITY.md. Needs the role `holdfast:monitor`.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if that member does not answer.
+    pub async fn security_checks(&self, endpoint: &str) -> Result<SecurityResponse, Error> {
+        let send = |channel, request| async move { OperationsClient::new(channel).security(request).await };
+        self.unary(Route::at(RequestKind::Read, endpoint), SecurityRequest {}, send).await
     }
 
     /// Injects a fault into the member at `endpoint`. It ends after three seconds unless the call is repeated.

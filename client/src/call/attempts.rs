@@ -101,7 +101,11 @@ where
     }
 
     fn latest_start(&self) -> rt::Instant {
-        self.deadline - ((self.deadline - self.begun) / 10).min(FINAL_MARGIN_MAX)
+        let latest = self.deadline - ((self.deadline - self.begun) / 10).min(FINAL_MARGIN_MAX);
+        if !self.route.is_scan {
+            return latest;
+        }
+        latest.min(self.begun + self.core.options.request_timeout.min(self.deadline - self.begun))
     }
 
     /// Checks the deadline and the caller's idempotency key.

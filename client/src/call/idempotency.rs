@@ -88,6 +88,10 @@ impl Client {
 }
 
 impl CallerKey {
+    pub(crate) fn text(&self) -> &str {
+        &self.text
+    }
+
     pub(crate) fn to_key(&self) -> Result<WriteKey, Error> {
         let Self { text, ttl } = self;
         let is_visible = text.bytes().all(|byte| byte.is_ascii_graphic());

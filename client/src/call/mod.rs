@@ -103,11 +103,19 @@ answers!(
     FindRevisionResponse,
     v1::EventsResponse,
     v1::RecordEventResponse,
+    v1::SecurityResponse,
     v1::TrafficResponse,
     v1::InjectFaultResponse,
     v1::ReplicationStatus,
     v1::MigrationStatus,
     v1::DescribeResponse,
+    v1::ListResponse,
+    v1::UsageResponse,
+    v1::HistoryResponse,
+    v1::DiffResponse,
+    v1::LocksResponse,
+    v1::ListLeasesResponse,
+    v1::LoadResponse,
 );
 
 /// Where a request goes, what repeating it would mean, and how long it may take.
@@ -115,7 +123,7 @@ answers!(
 pub(crate) struct Route {
     pub(crate) request_kind: RequestKind,
     pub(crate) target: Target,
-    /// Overrides the client's `request_timeout`: defragmentation can take much longer.
+    /// Overrides the client's `request_timeout`: defragmentation and scans can take much longer.
     pub(crate) timeout: Option<Duration>,
     /// Sent without a token. Tokens cannot be issued without a quorum, and such requests must still work.
     pub(crate) is_anonymous: bool,
@@ -125,6 +133,8 @@ pub(crate) struct Route {
     pub(crate) is_idempotent: bool,
     /// Reads one key, so a late response means a slow member and not a large result.
     pub(crate) is_point_read: bool,
+    /// `timeout` is for the work of a member. If none accepts the request, it fails as early as other reads.
+    pub(crate) is_scan: bool,
     /// A member answers from its own state.
     pub(crate) is_serializable: bool,
     pub(crate) max_staleness: Option<Duration>,
@@ -142,6 +152,7 @@ impl Route {
             accepts_key: false,
             is_idempotent: false,
             is_point_read: false,
+            is_scan: false,
             is_serializable: false,
             max_staleness: None,
             has_fallback: false,

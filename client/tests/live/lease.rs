@@ -1,6 +1,6 @@
 //! Leases: grant, renewal, revocation, and how their end is reported.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use holdfast_client::{AttachedKeys, Code, Error, Options};
 
@@ -48,4 +48,42 @@ async fn keep_alive_extends_lease_and_reports_its_loss() {
     assert!(matches!(keeper.lost().await, Error::LeaseGone { .. }));
     assert_eq!(keeper.remaining(), Duration::ZERO);
     assert!(matches!(keeper.renewed().await, Err(Error::LeaseGone { .. })));
+}
+
+#[tokio::test]
+async fn put_with_ttl_expires_and_leaves_no_lease_if_rejected() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(Options::default());
+    let hour = Duration::from_secs(3600);
+    let rejected = client.put("missing", "").ignore_value().ttl(hour).await;
+    assert!(matches!(rejected, Err(Error::Rejected { .. })), "{rejected:?}");
+    for invalid in [client.put("k", "v").lease(7).ttl(hour), client.put("k", "v").ttl(Duration::ZERO)] {
+        assert!(matches!(invalid.await, Err(Error::InvalidArgument(_))));
+    }
+    assert_eq!(client.leases().await.expect("list").leases, []);
+
+    let begun = Instant::now();
+    let written = client.put("k", "v").ttl(Duration::from_millis(1)).await.expect("put");
+    while let Some(kv) = client.get("k").await.expect("get").kvs.first() {
+        assert!(kv.lease == written.lease && begun.elapsed() < Duration::from_secs(30), "{kv:?}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert!(written.ttl_s >= 1 && begun.elapsed().as_secs() >= written.ttl_s.unsigned_abs(), "{written:?}");
+}
+
+#[tokio::test]
+async fn put_with_ttl_and_idempotency_key_is_executed_once() {
+    let Some(cluster) = Cluster::start_holdfast(1).await else { return };
+    let (client, hour) = (cluster.client(Options::default()), Duration::from_secs(3600));
+    let put = |value| client.with_idempotency_key("once", hour).put("k", value).ttl(hour);
+    let first = put("v").await.expect("put");
+    assert_eq!(put("v").await.expect("repeated").lease, first.lease);
+    assert!(put("other").await.expect_err("reused").message().contains("idempotency key"));
+    let kv = client.get("k").await.expect("get").kvs.remove(0);
+    assert_eq!((kv.version, kv.lease), (1, first.lease));
+    assert_eq!(client.leases().await.expect("list").leases.len(), 1);
+
+    client.lease_revoke(first.lease).await.expect("revoked");
+    put("v").await.expect("repeated after the end of the lease");
+    assert_eq!(client.get("k").await.expect("get").count, 0);
 }

@@ -69,6 +69,8 @@ archive:
   # A Secret whose key `options` is the --archive-options-file. It can have other credentials for the bucket of another
   # region, and a change of its content needs no restart.
   optionsSecret: ""
+  # A Secret whose key `key` is the --archive-key-file, which encrypts a new archive. Keep a copy outside Kubernetes.
+  keySecret: ""
   retention: 7d
   # Time between two restore drills; empty for none.
   drillSchedule: daily

@@ -11,7 +11,7 @@ use holdfast_base::codec::hex;
 use holdfast_base::env::FaultyDisk;
 use holdfast_base::types::MemberId;
 use holdfast_node::archive::{
-    Archive, BaseSource, MemoryObjectStore, Progress, Segment, Verified, Workspace, start_of_chain,
+    Archive, ArchiveStore, BaseSource, MemoryObjectStore, Progress, Segment, Verified, Workspace, start_of_chain,
 };
 use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_proto::v1::RestoreTarget;
@@ -41,7 +41,8 @@ pub fn check(input: &mut Input<'_>) {
     let (target, damages, mut objects) = (RestoreTarget { point: input.choose(&point) }, input.below(4), WHOLE.clone());
     (0..damages).for_each(|_| damage(&mut objects, input));
     let store = MemoryObjectStore { objects: objects.into(), ..MemoryObjectStore::default() };
-    let (archive, progress) = (Archive::new(Arc::new(store), TIMELINE).without_retries(), Progress::default());
+    let (archive, progress) =
+        (Archive::new(&ArchiveStore::without_key(Arc::new(store)), TIMELINE).without_retries(), Progress::default());
     let is_restored = RUNTIME.block_on(async {
         let Ok(catalog) = archive.catalog().await else { return false };
         let mut verified = Verified::of_listing(&catalog, 0, None);
@@ -86,7 +87,7 @@ fn damage(objects: &mut Objects, input: &mut Input<'_>) {
 /// Two bases, each followed by two segments.
 async fn whole_archive() -> Objects {
     let (store, mut member) = (Arc::new(MemoryObjectStore::default()), Member::with_all_features());
-    let archive = Archive::new(store.clone(), TIMELINE);
+    let archive = Archive::new(&ArchiveStore::without_key(store.clone()), TIMELINE);
     let put = |key: u8| command::put(PutRequest { key: vec![b'a' + key].into(), ..PutRequest::default() });
     let (mut link, mut previous) = (start_of_chain(member.apply(put(0)).expect("applied").0), None);
     for upload_id in 1..=2 {

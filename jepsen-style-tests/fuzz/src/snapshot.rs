@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use holdfast_base::env::{Disk as _, OpenMode};
+use holdfast_base::types::FeatureLevel;
 use holdfast_node::etcd_snapshot::{DigestCheck, SnapshotReader, SnapshotWriter, import};
 use holdfast_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use holdfast_proto::mvccpb::KeyValue;
@@ -34,7 +35,7 @@ pub fn check(input: &mut Input<'_>) {
     }
     let (engine, file) = (source.engine(), source.disk.open(path, OpenMode::CreateNew).expect("a new file"));
     let writer = SnapshotWriter::plan(&*engine.view()).expect("a whole state");
-    writer.write_to(&*engine.view(), &*file).expect("memory takes it");
+    writer.write_to(&*engine.view(), &*file, None).expect("memory takes it");
 
     let (is_whole, mut bytes) = (input.is_empty(), source.disk.contents(path).expect("the file"));
     for _ in 0..DAMAGES_MAX {
@@ -46,7 +47,9 @@ pub fn check(input: &mut Input<'_>) {
     // The author of a file can also compute its digest.
     let mut target = Member::new();
     let reader = SnapshotReader::open(&*source.disk, path, DigestCheck::Skipped).ok();
-    let is_imported = reader.is_some_and(|file| file.summary().is_ok() && import(&file, &*target.engine()).is_ok());
+    let is_imported = reader.is_some_and(|file| {
+        file.summary().is_ok() && import(&file, &*target.engine(), FeatureLevel::SUPPORTED).is_ok()
+    });
     if is_whole {
         assert!(is_imported);
         assert_eq!(keys_of(&target), keys_of(&source));

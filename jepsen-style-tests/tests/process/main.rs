@@ -10,6 +10,7 @@ mod differential;
 mod dropin;
 mod etcdctl;
 mod histories;
+mod inspect;
 mod jepsen;
 mod kill;
 mod locks;

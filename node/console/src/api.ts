@@ -1,6 +1,8 @@
 // The JSON API of the member that served the page. The messages are those of proto/holdfast: 64-bit numbers are
 // strings, and fields with a default value are absent.
 
+import type { HistoryStart } from "./inspect";
+
 export type Int64 = string;
 
 export interface Member {
@@ -12,6 +14,7 @@ export interface Member {
     health?: string;
     lag_entries?: Int64;
     version?: string;
+    space?: { state_bytes?: Int64; quota_bytes?: Int64; free_bytes?: Int64 };
 }
 
 export interface Zone {
@@ -102,12 +105,34 @@ export interface Scrub {
     silent_members?: string[];
 }
 
+export interface Base {
+    created_unix_ms: Int64;
+    revision?: Int64;
+    bytes?: Int64;
+    member_name?: string;
+}
+
+export interface RestorableRange {
+    first_revision?: Int64;
+    first_unix_ms?: Int64;
+    last_revision?: Int64;
+    last_unix_ms?: Int64;
+}
+
+export interface ArchiveListing {
+    bases?: Base[];
+    ranges?: RestorableRange[];
+    inspection?: { bytes?: Int64 };
+}
+
 export interface Backup {
     url?: string;
     is_restorable?: boolean;
     revision?: Int64;
     lag_ms?: Int64;
-    base?: { created_unix_ms: Int64; bytes?: Int64 };
+    base?: Base;
+    history_start?: HistoryStart;
+    warnings?: string[];
     last_drill?: {
         started_unix_ms: Int64;
         has_passed?: boolean;
@@ -118,8 +143,10 @@ export interface Backup {
 
 /** Without a leader, the member waits for five seconds before it rejects a user. */
 const TIMEOUT_MS = 7000;
+const STREAMS = ["holdfast/backup/list"];
 const TOKEN = "holdfast-token";
 const PERMISSION_DENIED = 7;
+const OUT_OF_RANGE = 11;
 const UNAUTHENTICATED = 16;
 
 export class ApiError extends Error {
@@ -139,30 +166,44 @@ export class ApiError extends Error {
     get isDenied() {
         return this.code === PERMISSION_DENIED;
     }
+
+    get isOutOfRange() {
+        return this.code === OUT_OF_RANGE;
+    }
 }
 
-export async function call<Answer>(path: string, request: object = {}, metadata = {}): Promise<Answer> {
+interface CallOptions {
+    metadata?: object;
+    signal?: AbortSignal;
+    timeoutMs?: number;
+}
+
+/** Of a stream, returns the last message. */
+export async function call<Answer>(path: string, request: object = {}, options: CallOptions = {}): Promise<Answer> {
     const token = sessionStorage.getItem(TOKEN);
-    const headers = { ...metadata, ...(token && { authorization: token }) };
-    const signal = AbortSignal.timeout(TIMEOUT_MS);
+    const headers = { ...options.metadata, ...(token && { authorization: token }) };
+    const timeout = AbortSignal.timeout(options.timeoutMs ?? TIMEOUT_MS);
+    const signal = AbortSignal.any([timeout, options.signal ?? timeout]);
     let response, answer;
     try {
         // A relative path also works behind a proxy that adds a prefix.
         response = await fetch(`v3/${path}`, { method: "POST", body: JSON.stringify(request), headers, signal });
-        answer = await response.json();
+        const lines = (await response.text()).trimEnd();
+        answer = JSON.parse(lines.slice(lines.lastIndexOf("\n") + 1));
     } catch {
         throw new ApiError("the member does not answer");
     }
-    if (!response.ok) throw new ApiError(answer.message ?? response.statusText, answer.code);
-    return answer;
+    const error = answer.error?.message ? answer.error : response.ok ? undefined : answer;
+    if (error) throw new ApiError(error.message ?? response.statusText, error.code);
+    return STREAMS.includes(path) ? answer.result : answer;
 }
 
 /** Keeps the token until the tab is closed, and never keeps the password. */
 export async function logIn(name: string, password: string) {
     logOut();
     // Without a leader, the member answers after half of this time.
-    const deadline = { "grpc-timeout": "5S" };
-    const { token } = await call<{ token: string }>("auth/authenticate", { name, password }, deadline);
+    const metadata = { "grpc-timeout": "5S" };
+    const { token } = await call<{ token: string }>("auth/authenticate", { name, password }, { metadata });
     sessionStorage.setItem(TOKEN, token);
 }
 

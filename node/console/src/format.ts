@@ -19,10 +19,17 @@ export const ago = (unixMs: number) => `${duration(Math.max(1000, Date.now() - u
 /** In UTC, as in the logs. */
 export const time = (unixMs: number) => new Date(unixMs).toISOString().slice(0, 19).replace("T", " ");
 
-export function size(bytes?: Int64) {
+export function size(bytes?: Int64 | number) {
     const power = Math.floor(Math.log2(Math.max(1, number(bytes))) / 10);
     return `${count(number(bytes) / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
 }
+
+export const clock = (unixMs: number) => time(unixMs).slice(11);
+
+export const percent = (share: number) => (share > 0 && share < 0.01 ? "<1 %" : `${Math.round(share * 100)} %`);
+
+/** As holdfastctl prints and parses it. */
+export const leaseId = (id: Int64) => BigInt(id).toString(16).padStart(16, "0");
 
 /** A member has no name before its first start. */
 export const nameOf = (member: Member) => member.name ?? BigInt(member.id).toString(16);

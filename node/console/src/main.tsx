@@ -3,18 +3,37 @@
 import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { isLoggedIn, logOut, type Topology, type Traffic } from "./api";
+import { fromText } from "./bytes";
 import { Journal } from "./events";
 import { count, nameOf, time } from "./format";
 import { Login } from "./login";
 import { Problems, Verdict, verdict } from "./overview";
-import { type Polled, usePoll } from "./poll";
+import { ChangesPage } from "./pages/changes";
+import { DocPage } from "./pages/docs";
+import { KeyPage } from "./pages/key";
+import { KeysPage } from "./pages/keys";
+import { LoadPage } from "./pages/load";
+import { LocksPage } from "./pages/locks";
+import { StoragePage } from "./pages/storage";
+import { Empty } from "./parts";
+import { OnLoginNeeded, type Polled, usePoll } from "./poll";
 import { Protection } from "./protection";
 import { Replication } from "./replication";
+import { entryLink, link, type Params, useRoute } from "./route";
 import { Charts, PERIOD_S } from "./traffic";
 import { Zones } from "./zones";
 
+/** The first page of each entry is its target. */
+const NAVIGATION: Record<string, [string, ...string[]]> = {
+    Overview: [""],
+    Keys: ["keys", "key", "changes"],
+    Load: ["load"],
+    Locks: ["locks"],
+    Storage: ["storage"],
+};
+
 /** Without a leader the topology needs no login, because only root could log in then. The rest still does. */
-function Cluster({ topology, restart }: { topology: Topology; restart: () => void }) {
+function Overview({ topology, needsLogin }: { topology: Topology; needsLogin: boolean }) {
     const traffic = usePoll<Traffic>("holdfast/traffic", 2000, { seconds: PERIOD_S });
     return (
         <>
@@ -22,9 +41,7 @@ function Cluster({ topology, restart }: { topology: Topology; restart: () => voi
             <Problems topology={topology} />
             <Replication status={topology.replication} />
             <Zones topology={topology} traffic={traffic.error ? undefined : traffic.answer} />
-            {traffic.error?.needsLogin ? (
-                <Login onLogin={restart} />
-            ) : (
+            {!needsLogin && (
                 <>
                     <Charts traffic={traffic} />
                     <Protection />
@@ -33,6 +50,26 @@ function Cluster({ topology, restart }: { topology: Topology; restart: () => voi
             )}
         </>
     );
+}
+
+/** A `key` hides the values again when the page shows other keys. */
+function DataPage({ page, params, topology }: { page: string; params: Params; topology: Topology }) {
+    switch (page) {
+        case "keys":
+            return <KeysPage params={params} />;
+        case "key":
+            return <KeyPage key={params.name} params={params} />;
+        case "changes":
+            return <ChangesPage key={params.prefix} params={params} />;
+        case "load":
+            return <LoadPage params={params} />;
+        case "locks":
+            return <LocksPage params={params} />;
+        case "storage":
+            return <StoragePage topology={topology} />;
+        default:
+            return <Empty>There is no such page.</Empty>;
+    }
 }
 
 const Unknown = ({ polled: { error, answeredAt } }: { polled: Polled<Topology> }) => (
@@ -45,24 +82,77 @@ const Unknown = ({ polled: { error, answeredAt } }: { polled: Polled<Topology> }
     </section>
 );
 
-function Page({ restart }: { restart: () => void }) {
-    const polled = usePoll<Topology>("holdfast/topology", 1000);
-    const { answer: topology, error } = polled;
-    const own = topology?.members?.find(({ id }) => id === topology.header?.member_id);
-    const title = topology && !error ? `${verdict(topology)[1]} · Holdfast` : "Holdfast";
-    useEffect(() => void (document.title = title), [title]);
-    if (error?.needsLogin) return <Login onLogin={restart} />;
+function Search() {
+    const submit = (event: SubmitEvent) => {
+        event.preventDefault();
+        const form = event.currentTarget as HTMLFormElement;
+        const name = fromText(String(new FormData(form).get("name")));
+        location.hash = entryLink(name, !name || name.endsWith("/"));
+        form.reset();
+    };
+    const label = "Go to a key or prefix";
     return (
-        <>
-            <header class="row">
+        <form role="search" onSubmit={submit}>
+            <input name="name" aria-label={label} placeholder={label} autocapitalize="none" spellcheck={false} />
+        </form>
+    );
+}
+
+function Header({ section, topology, restart }: { section?: string; topology?: Topology; restart: () => void }) {
+    const own = topology?.members?.find(({ id }) => id === topology.header?.member_id);
+    const [tone, text] = topology ? verdict(topology) : [];
+    return (
+        <header>
+            <div class="row">
                 <h1>Holdfast</h1>
+                {text && section !== "Overview" && (
+                    <a class={`badge ${tone}`} href={link("")}>
+                        {text}
+                    </a>
+                )}
                 <span class="note end">
                     {own && `as seen by ${nameOf(own)}, revision ${count(topology?.header?.revision)}`}
                 </span>
                 {isLoggedIn() && <button onClick={() => (logOut(), restart())}>Log out</button>}
-            </header>
-            {error && <Unknown polled={polled} />}
-            <main class={error && "outdated"}>{topology && <Cluster topology={topology} restart={restart} />}</main>
+            </div>
+            <div class="navigation">
+                <nav>
+                    {Object.entries(NAVIGATION).map(([name, [page]]) => (
+                        <a href={link(page)} aria-current={name === section && "page"}>
+                            {name}
+                        </a>
+                    ))}
+                </nav>
+                <Search />
+            </div>
+        </header>
+    );
+}
+
+function Page({ needsLogin, restart }: { needsLogin: boolean; restart: () => void }) {
+    const { page, params, anchor } = useRoute();
+    const polled = usePoll<Topology>("holdfast/topology", 1000);
+    const { error } = polled;
+    const topology = error?.needsLogin ? undefined : polled.answer;
+    const current = error ? undefined : topology;
+    const section = Object.keys(NAVIGATION).find((name) => NAVIGATION[name]?.includes(page));
+    const title = [page && section, current && verdict(current)[1], "Holdfast"].filter(Boolean).join(" · ");
+    useEffect(() => void (document.title = title), [title]);
+    const isDoc = page.startsWith("docs/");
+    return (
+        <>
+            <Header section={section} topology={current} restart={restart} />
+            {error && !error.needsLogin && <Unknown polled={polled} />}
+            <main class={error && !isDoc ? "outdated" : undefined}>
+                {isDoc ? (
+                    <DocPage path={page} anchor={anchor} />
+                ) : page ? (
+                    topology && !needsLogin && <DataPage page={page} params={params} topology={topology} />
+                ) : (
+                    topology && <Overview topology={topology} needsLogin={needsLogin} />
+                )}
+            </main>
+            {needsLogin && !isDoc && <Login onLogin={restart} />}
         </>
     );
 }
@@ -70,7 +160,13 @@ function Page({ restart }: { restart: () => void }) {
 /** Discards all answers when the user changes. */
 function Console() {
     const [logins, setLogins] = useState(0);
-    return <Page key={logins} restart={() => setLogins(logins + 1)} />;
+    const [needsLogin, setNeedsLogin] = useState(false);
+    const restart = () => (setLogins(logins + 1), setNeedsLogin(false));
+    return (
+        <OnLoginNeeded.Provider value={() => setNeedsLogin(true)}>
+            <Page key={logins} needsLogin={needsLogin} restart={restart} />
+        </OnLoginNeeded.Provider>
+    );
 }
 
 render(<Console />, document.body);

@@ -2,7 +2,7 @@
 
 import type { Topology } from "./api";
 import { counted, duration, nameOf, number } from "./format";
-import { Facts, type Tone } from "./parts";
+import { DocLink, Facts, type Tone } from "./parts";
 
 export function verdict(topology: Topology): [Tone, string] {
     const { role, successor } = topology.replication ?? {};
@@ -59,18 +59,23 @@ function survives(topology: Topology) {
 /** Whether enough voters run, but one of them lacks space or entries. */
 const waitsForVoter = (topology: Topology) => topology.has_read_quorum !== undefined;
 
+const canRead = ({ availability, has_read_quorum }: Topology) =>
+    availability === "AVAILABLE" || availability === "READ_ONLY" || has_read_quorum;
+
+/** A member keeps the role of leader for a while after it has lost its quorum, or has stopped. It leads no longer. */
+export const leaderOf = (topology: Topology) =>
+    canRead(topology) || waitsForVoter(topology) ? topology.members?.find(({ role }) => role === "LEADER") : undefined;
+
 export function Verdict({ topology }: { topology: Topology }) {
     const [tone, text] = verdict(topology);
-    const canRead =
-        topology.availability === "AVAILABLE" || topology.availability === "READ_ONLY" || topology.has_read_quorum;
-    const leader = topology.members?.find((member) => member.role === "LEADER");
+    const leader = leaderOf(topology);
     const { role, is_seeding } = topology.replication ?? {};
     const { isBlocked, hidesKeys } = migration(topology);
     const facts = {
         Writes: topology.availability === "AVAILABLE" && !role && !isBlocked ? "yes" : "no",
-        Reads: is_seeding || hidesKeys ? "no" : canRead && !role && !isBlocked ? "yes" : "serializable only",
+        Reads: is_seeding || hidesKeys ? "no" : canRead(topology) && !role && !isBlocked ? "yes" : "serializable only",
         Voters: `${topology.voters_up ?? 0} of ${topology.voters} up, ${topology.quorum} needed`,
-        Leader: (canRead || waitsForVoter(topology)) && leader ? nameOf(leader) : "none",
+        Leader: leader ? nameOf(leader) : "none",
         Alarms: topology.alarms?.join(", ") ?? "none",
         Survives: survives(topology),
     };
@@ -101,7 +106,7 @@ export function Problems({ topology: { problems, members } }: { topology: Topolo
                             <p class="note">
                                 {problem.age_ms &&
                                     `For ${duration(Math.max(1000, number(problem.age_ms)))} or longer. `}
-                                See {problem.doc}
+                                See <DocLink doc={problem.doc} />
                             </p>
                         </li>
                     );

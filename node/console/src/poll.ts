@@ -1,4 +1,5 @@
-import { useEffect, useState } from "preact/hooks";
+import { createContext } from "preact";
+import { useContext, useEffect, useState } from "preact/hooks";
 import { type ApiError, call } from "./api";
 
 export interface Polled<Answer> {
@@ -8,25 +9,49 @@ export interface Polled<Answer> {
     error?: ApiError;
 }
 
-/** Repeats a call while the page is visible. Each call waits for the one before, so a slow member gets fewer. */
-export function usePoll<Answer>(path: string, intervalMs: number, request: object = {}): Polled<Answer> {
-    const [polled, setPolled] = useState<Polled<Answer>>({});
+/** Called when any call fails for lack of a login. */
+export const OnLoginNeeded = createContext(() => {});
+
+/**
+ * Runs `load` whenever `id` changes, and cancels it when its answer is no longer needed. With an interval, repeats it
+ * while the page is visible. Each call waits for the one before, so a slow member gets fewer.
+ */
+export function useAnswer<Answer>(id: unknown, load: (signal: AbortSignal) => Promise<Answer>, intervalMs?: number) {
+    const key = JSON.stringify(id);
+    const [polled, setPolled] = useState<Polled<Answer> & { key?: string }>({});
+    const onLoginNeeded = useContext(OnLoginNeeded);
     useEffect(() => {
-        let isActive = true;
+        const controller = new AbortController();
+        const { signal } = controller;
         void (async () => {
-            while (isActive) {
-                try {
-                    const answer = await call<Answer>(path, request);
-                    if (isActive) setPolled({ answer, answeredAt: Date.now() });
-                } catch (error) {
-                    if (isActive) setPolled((last) => ({ ...last, error: error as ApiError }));
-                }
+            let last: Polled<Answer> = {};
+            while (!signal.aborted) {
+                last = await load(signal).then(
+                    (answer) => ({ answer, answeredAt: Date.now() }),
+                    (error: ApiError) => ({ ...last, error }),
+                );
+                if (signal.aborted) return;
+                setPolled({ ...last, key });
+                if (last.error?.needsLogin) onLoginNeeded();
+                if (!intervalMs) return;
                 await new Promise((resolve) => setTimeout(resolve, intervalMs));
                 if (document.hidden)
                     await new Promise((resolve) => addEventListener("visibilitychange", resolve, { once: true }));
             }
         })();
-        return () => void (isActive = false);
-    }, [path, intervalMs, JSON.stringify(request)]);
-    return polled;
+        return () => controller.abort();
+    }, [key, intervalMs]);
+    return (polled.key === key ? polled : {}) as Polled<Answer>;
 }
+
+export const usePoll = <Answer>(path: string, intervalMs: number, request: object = {}) =>
+    useAnswer([path, request], (signal) => call<Answer>(path, request, { signal }), intervalMs);
+
+/** For calls that are too costly to repeat, and may take long. */
+const SCAN_TIMEOUT_MS = 120_000;
+
+export const scan = <Answer>(path: string, request: object, signal: AbortSignal) =>
+    call<Answer>(path, request, { signal, timeoutMs: SCAN_TIMEOUT_MS });
+
+export const useScan = <Answer>(path: string, request: object = {}) =>
+    useAnswer([path, request], (signal) => scan<Answer>(path, request, signal));

@@ -1,5 +1,6 @@
 import type { Member, Topology, Traffic, Zone } from "./api";
 import { count, counted, duration, nameOf, number, words } from "./format";
+import { leaderOf } from "./overview";
 import { Badge, Facts, type Tone } from "./parts";
 
 /** The figures of a member cover this period. */
@@ -10,7 +11,8 @@ function healthOf({ health = "unreachable" }: Member): [Tone, string] {
     return [["lagging", "low-space"].includes(health) ? "warn" : "bad", health];
 }
 
-function rolesOf({ role, member_role }: Member) {
+function rolesOf({ role, member_role }: Member, isLeader: boolean) {
+    if (role === "LEADER" && !isLeader) return ["voter"];
     // A standby that has become a voter is an ordinary member.
     if (member_role && role === "LEARNER") return [words(member_role)];
     return [role, member_role === "WITNESS" ? member_role : undefined].flatMap((name) => (name ? [words(name)] : []));
@@ -32,13 +34,13 @@ function figures(member: Member, traffic?: Traffic) {
     };
 }
 
-function MemberRow({ member, traffic }: { member: Member; traffic?: Traffic }) {
+function MemberRow({ member, isLeader, traffic }: { member: Member; isLeader: boolean; traffic?: Traffic }) {
     const [tone, health] = healthOf(member);
     return (
         <li class="member" data-member={nameOf(member)}>
             <div class="row">
                 <strong>{nameOf(member)}</strong>
-                {rolesOf(member).map((role) => (
+                {rolesOf(member, isLeader).map((role) => (
                     <span class={role === "leader" ? "badge leader" : "note"}>{role}</span>
                 ))}
                 <span class="note end">{member.version}</span>
@@ -79,7 +81,12 @@ export function Zones({ topology, traffic }: { topology: Topology; traffic?: Tra
                                 {members
                                     .filter(({ zone }) => zone === name)
                                     .map((member) => (
-                                        <MemberRow key={member.id} member={member} traffic={traffic} />
+                                        <MemberRow
+                                            key={member.id}
+                                            member={member}
+                                            isLeader={member === leaderOf(topology)}
+                                            traffic={traffic}
+                                        />
                                     ))}
                             </ul>
                         </article>

@@ -1,4 +1,4 @@
-// Three members on free loopback ports, with an archive and some load.
+// Three members on free loopback ports, with an archive.
 
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -32,7 +32,6 @@ export class Cluster {
         [cluster.urls, cluster.peerUrls] = [urls.slice(0, 3), urls.slice(3)];
         MEMBERS.forEach((member) => cluster.start(member));
         await cluster.ctl("--command-timeout=60s", "put", "ready", "yes");
-        MEMBERS.forEach((member) => cluster.load(member));
         return cluster;
     }
 
@@ -65,6 +64,15 @@ export class Cluster {
         return promisify(execFile)(join(BIN, "holdfastctl"), [`--endpoints=${this.urls}`, ...args], {
             cwd: this.folder,
         });
+    }
+
+    /** Calls the JSON API of n1. */
+    async call(path, request, token) {
+        const headers = token ? { authorization: token } : {};
+        const body = JSON.stringify(request);
+        const response = await fetch(`${this.urls[0]}/v3/${path}`, { method: "POST", body, headers });
+        if (!response.ok) throw new Error(`${path}: ${await response.text()}`);
+        return response.json();
     }
 
     async load(member) {

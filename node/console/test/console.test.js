@@ -1,53 +1,22 @@
-// Tests the console of real members in Chromium. The tests share one cluster, and each leaves it healthy.
-//
-//   BIN=target/debug             directory with `holdfast` and `holdfastctl`
-//   CHROMIUM=/usr/bin/chromium
-//   SCREENSHOTS=target/console   where the screenshots go
+// Tests the overview of real members. The tests share one cluster, and each leaves it healthy.
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
-import { chromium } from "playwright-core";
+import { logIn, openUrl, PHONE, screenshot, shows } from "./browser.js";
 import { Cluster } from "./cluster.js";
 
-const SCREENSHOTS = process.env.SCREENSHOTS ?? "../../target/console";
-const DESKTOP = { viewport: { width: 1200, height: 800 } };
-const PHONE = { viewport: { width: 360, height: 740 }, isMobile: true, colorScheme: "dark" };
-
-let browser, cluster;
+let cluster;
 
 before(async () => {
-    browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium" });
     cluster = await Cluster.start();
+    [0, 1, 2].forEach((member) => cluster.load(member));
 });
 
-after(() => Promise.all([browser?.close(), cluster?.end()]));
+after(() => cluster?.end());
 
-/** Opens the console of n1. A script error, or a violation of the content security policy, fails the test. */
-async function open(context, device = DESKTOP) {
-    const page = await browser.newPage(device);
-    const errors = [];
-    page.on("pageerror", (error) => errors.push(error));
-    page.on("console", (line) => /Content.Security.Policy/.test(line.text()) && errors.push(line.text()));
-    context.after(() => page.close().then(() => assert.deepEqual(errors, [])));
-    page.setDefaultTimeout(30_000);
-    await page.goto(`${cluster.urls[0]}/console`);
-    return page;
-}
-
-async function shows(page, selector, text) {
-    const shown = page.locator(selector, { hasText: text }).first().waitFor();
-    await shown.catch(async () => assert.fail(`no ${text} in ${selector}: ${await page.locator("body").innerText()}`));
-}
-
-const screenshot = (page, name) => page.screenshot({ path: join(SCREENSHOTS, `${name}.png`), fullPage: true });
-
-async function logIn(page, name, password) {
-    await page.getByLabel("User").fill(name);
-    await page.getByLabel("Password").fill(password);
-    await page.getByRole("button", { name: "Log in" }).click();
-}
+const open = (context, device) => openUrl(context, `${cluster.urls[0]}/console`, device);
 
 test("healthy cluster shows its leader, traffic, scrub, archive, drill and events", async (context) => {
     const page = await open(context);
@@ -62,6 +31,40 @@ test("healthy cluster shows its leader, traffic, scrub, archive, drill and event
     await screenshot(page, "healthy");
 });
 
+test("root path leads to the console, which merges equal events of several members", async (context) => {
+    const page = await openUrl(context, cluster.urls[0]);
+    assert.equal(page.url(), `${cluster.urls[0]}/console`);
+    await shows(page, "#events li", /./);
+    for (const button of await page.getByRole("button", { name: "Show more" }).all()) await button.click();
+    await shows(page, "#events li", /n1, n2, n3leaderleader elected/);
+    // These differ in a field.
+    assert.equal(await page.locator("#events li", { hasText: "ready to serve client requests" }).count(), 3);
+});
+
+test("leader without a quorum has no badge", async (context) => {
+    const page = await open(context);
+    await shows(page, ".member .leader", "leader");
+    // A real leader is in this state only until its next election timeout.
+    await page.route("**/topology", async (route) => {
+        const topology = await (await route.fetch()).json();
+        await route.fulfill({ json: { ...topology, availability: "NO_QUORUM" } });
+    });
+    await shows(page, "#verdict", /Leader\s*none/);
+    assert.equal(await page.locator(".member .leader").count(), 0);
+    await page.unrouteAll({ behavior: "ignoreErrors" });
+});
+
+test("runbooks link to each other, and to their sections", async (context) => {
+    const page = await openUrl(context, `${cluster.urls[0]}/console#/docs/runbooks/keys-deleted-by-mistake.md`);
+    await shows(page, ".doc td code", "--delete-newer");
+    await page.getByRole("link", { name: "archive", exact: true }).click();
+    await shows(page, ".doc pre", "--archive-url");
+    await page.goto(`${cluster.urls[0]}/console#/docs/operate/monitoring.md#events`);
+    await page.waitForFunction(() => Math.abs(document.getElementById("doc-events")?.getBoundingClientRect().top) < 2);
+    await page.goto(`${cluster.urls[0]}/console#/docs/../../metrics`);
+    await shows(page, ".doc", "has no page");
+});
+
 test("lost zone appears without a reload, with the command to run, and fits a phone", async (context) => {
     const [page, phone] = [await open(context), await open(context, PHONE)];
     await shows(page, "#verdict", "Healthy");
@@ -70,11 +73,13 @@ test("lost zone appears without a reload, with the command to run, and fits a ph
         await shows(view, "#verdict", "no further failure");
         await shows(view, "[data-zone=c].bad", "unreachable");
         await shows(view, "#problems code", "systemctl");
-        await shows(view, "#events", /unreachable.*n3/);
+        await shows(view, "#events li:nth-child(-n+4)", /unreachable peer_name=n3.*runbook/);
     }
     assert.equal(await phone.evaluate(() => document.documentElement.scrollWidth), PHONE.viewport.width);
     await screenshot(page, "lost-zone");
     await screenshot(phone, "phone");
+    await phone.locator("#problems").getByRole("link", { name: "member-down.md" }).click();
+    await shows(phone, ".doc h2", /member.* down/i);
     cluster.start(2);
     await shows(page, "#verdict", "Healthy");
 });
@@ -86,6 +91,9 @@ test("last of three members serves the page", async (context) => {
     await shows(page, "#events", /n., n. may be missing/);
     await shows(page, "#traffic", /Failed or rejected.*peak [1-9]/);
     await screenshot(page, "no-quorum");
+    await page.getByRole("link", { name: "Keys" }).click();
+    await shows(page, "#level tr", "load/");
+    await page.goBack();
 
     await cluster.stop(0);
     await shows(page, "#unknown", "does not answer");

@@ -6,7 +6,7 @@
 //!   GET /primary           200 only on a member of a primary cluster, for load balancers
 //!   GET /version           {"etcdserver":...,"etcdcluster":...,"storage":...,"holdfast":...}
 //!   GET /metrics           Prometheus
-//!   GET /console           a page for people, on the client port only
+//!   GET /console           pages for people, on the client port only; / redirects to it
 //! ```
 //!
 //! The client port and `--listen-metrics-urls` serve the others; the peer port serves `/version` and `/health`.

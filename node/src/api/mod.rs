@@ -49,6 +49,7 @@ use holdfast_proto::peer::raft_server::RaftServer;
 use holdfast_proto::peer::repair_server::RepairServer;
 use holdfast_proto::v1::backup_server::BackupServer;
 use holdfast_proto::v1::guarded_kv_server::GuardedKvServer;
+use holdfast_proto::v1::inspect_server::InspectServer;
 use holdfast_proto::v1::members_server::MembersServer;
 use holdfast_proto::v1::migration_server::MigrationServer;
 use holdfast_proto::v1::operations_server::OperationsServer;
@@ -71,7 +72,8 @@ use crate::repair::{RepairService, Scrubber};
 use crate::replication::Replicator;
 use crate::requests::{Admission, Leases, Reads, Writes};
 
-pub use call::audit_log::{AuditSettings, FILE_BYTES_MAX_DEFAULT as AUDIT_BYTES_MAX_DEFAULT};
+pub use call::audit_files::{AuditChain, AuditRetention, verify_audit_log};
+pub use call::audit_log::AuditSettings;
 pub use call::authenticator::FromGateway;
 pub use call::client_kind::ClientKind;
 pub use etcd::snapshot_stream::remove_leftover_checkpoints;
@@ -133,6 +135,7 @@ pub struct ApiOptions {
     pub replicator: Arc<Replicator>,
     pub monitor: Monitor,
     pub allows_gameday: bool,
+    pub security: SecurityChecks,
     /// `None` if spans are not exported.
     pub tracer: Option<rt::Tracer>,
     /// For reading checkpoint files.
@@ -142,6 +145,9 @@ pub struct ApiOptions {
     /// True once the node shuts down. Streams must end then, because the server waits for them.
     pub stopping: rt::watch::Receiver<bool>,
 }
+
+/// Returns the name of each check, and what is wrong, if anything. Blocks.
+pub type SecurityChecks = Arc<dyn Fn() -> Vec<(&'static str, Option<String>)> + Send + Sync>;
 
 /// The gRPC services for clients.
 pub struct ClientServices {
@@ -209,6 +215,7 @@ pub fn client_services(options: &ApiOptions) -> ClientServices {
         .add_service(configured!(replication).max_decoding_message_size(MEMBER_REQUEST_BYTES_MAX))
         .add_service(configured!(MigrationServer::new(holdfast::migration::MigrationService::new(&context, options))))
         .add_service(configured!(operations))
+        .add_service(configured!(InspectServer::new(holdfast::inspect::InspectService::new(&context, options))))
         .add_service(configured!(health));
     let routes = wire::txn_shape::add_routes(routes, Arc::clone(&kv), guarded, context.member().limits());
     let handler = |routes| wire::transport::wrap(with_unknown_methods(routes), &options.metrics.grpc);

@@ -25,7 +25,7 @@ use holdfast_store::storage::{self, CheckpointFile, Store};
 use holdfast_store::{mvcc, state};
 
 use super::error::split_damage;
-use super::objects::{BASES, Encoded, FILES, key_of, numbers_in, sha256};
+use super::objects::{BASES, Encoding, FILES, key_of, numbers_in, pack};
 use super::state_hash::{hash_keys, hash_state};
 use super::{Archive, ArchiveError, Progress, Workspace};
 use crate::etcd_snapshot::TemporaryCheckpoint;
@@ -131,6 +131,7 @@ impl Archive {
         files: Vec<CheckpointFile>,
         progress: &Progress,
     ) -> Result<ArchivedBase, ArchiveError> {
+        let encoding = Encoding(self.key_for_base().await?);
         let previous = match &source.previous {
             Some(previous) => split_damage(self.get_base(&previous.key).await)?.ok(),
             None => None,
@@ -148,6 +149,7 @@ impl Archive {
         };
         let upload = Upload {
             archive: self.clone(),
+            encoding,
             disk: Arc::clone(&source.disk),
             dir: source.store.checkpoint_dir(name)?,
             id: source.upload_id,
@@ -301,6 +303,8 @@ fn describe(store: &Store, name: &str, progress: &Progress) -> Result<Manifest, 
 #[derive(Clone)]
 struct Upload {
     archive: Archive,
+    /// Digests depend on the data key, so a base reuses no chunk from before a rotation.
+    encoding: Encoding,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     id: u64,
@@ -340,14 +344,16 @@ impl Upload {
         let encoding = rt::spawn_blocking(move || {
             let mut content = vec![0; (range.end - range.start) as usize];
             upload.disk.open(&upload.dir.join(name), OpenMode::Read)?.read_exact_at(&mut content, range.start)?;
-            let digest = sha256(&content);
+            let digest = upload.encoding.digest(&content);
             if let Some(known) = upload.reusable.get(&digest) {
                 return Ok((known.clone(), None));
             }
-            let Encoded { digest, stored } = Encoded::new(&content, digest);
-            let (bytes, stored_bytes) = (content.len() as u64, stored.len() as u64);
+            let packed = pack(&content);
+            let (bytes, stored_bytes) = (content.len() as u64, upload.encoding.stored_bytes(&packed));
             let upload_id = if stored_bytes < SHARED_BYTES_MIN { upload.small_id } else { upload.id };
-            Ok::<_, ArchiveError>((Chunk { upload_id, sha256: digest, bytes, stored_bytes }, Some(stored)))
+            let chunk = Chunk { upload_id, sha256: digest, bytes, stored_bytes };
+            let stored = upload.encoding.encode(&upload.archive.path(&chunk_key(&chunk)), &packed);
+            Ok::<_, ArchiveError>((chunk, Some(stored)))
         });
         let (chunk, stored) = encoding.await??;
         if let Some(stored) = stored.filter(|_| self.stored.get(&chunk_key(&chunk)) != Some(&chunk.stored_bytes)) {

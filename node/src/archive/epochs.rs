@@ -105,11 +105,11 @@ mod tests {
     use holdfast_proto::v1::{Fork, ReplicatedCluster};
 
     use super::*;
-    use crate::archive::MemoryObjectStore;
+    use crate::archive::{ArchiveStore, MemoryObjectStore};
 
     #[tokio::test]
     async fn foreign_and_crafted_marks_do_not_count_and_hide_none() {
-        let archive = Archive::new(Arc::new(MemoryObjectStore::default()), "own");
+        let archive = Archive::new(&ArchiveStore::without_key(Arc::new(MemoryObjectStore::default())), "own");
         let mark = |origin: &str, name: String, first_revision| Epoch {
             origin: origin.to_owned(),
             primary: Some(ReplicatedCluster { name, ..ReplicatedCluster::default() }),

@@ -20,6 +20,9 @@ pub enum ArchiveError {
     /// An object is missing, or is not what its key and its neighbours require.
     #[error("{key}: {detail}")]
     Damaged { key: String, detail: String },
+    /// A key is missing or wrong, or the keyring is. The other objects may be whole.
+    #[error("{0}")]
+    Key(String),
     #[error("{target} is not in the archive: {detail}")]
     NotCovered { target: RestoreTarget, detail: String },
     /// The archive has entries that the cluster never committed.

@@ -10,6 +10,7 @@
 //! - Objects never change. Each key contains the digest of its content (`objects.rs`), which every read verifies.
 //! - Segments may overlap, because committed entries are the same on all members. So any member may upload, and two may
 //!   do so at once. A hash chain over the entries proves that segments belong together.
+//! - With a key, all objects are encrypted and authenticated (`encryption/`).
 //! - A secondary cluster reads the log as it grows (`tail.rs`), and finds the next primary in `epochs.rs`.
 //! - Only `archiver/` needs a running member. It decides who uploads what, and when.
 //!
@@ -18,7 +19,7 @@
 mod archiver;
 mod base;
 mod catalog;
-mod doctor;
+mod encryption;
 mod epochs;
 mod error;
 mod log_reader;
@@ -39,6 +40,7 @@ mod verify;
 pub use archiver::{ArchiveSettings, Archiver, ArchiverDeps, Scratch};
 pub use base::{Base, BaseSource};
 pub use catalog::{Catalog, SegmentEntry};
+pub use encryption::{ArchiveStore, KeySources, read_key_file};
 pub use epochs::EpochEntry;
 pub use error::ArchiveError;
 pub use objects::Archive;

@@ -2,7 +2,14 @@
 //!
 //! ```text
 //! key     = timeline "/" directory "/" fields "-" digest       digest: SHA-256 of the content, in hexadecimal
-//! object  = "HFARCH01" | length of the content u32 | content as one LZ4 block | crc32 of all before
+//! object  = "HFARCH01" | packed | crc32 of all before
+//! packed  = length of the content u32 | content as one LZ4 block
+//! ```
+//!
+//! In an encrypted archive the digest is keyed, and the key of an object is authenticated with its content:
+//!
+//! ```text
+//! object  = "HFARCH02" | id of the data key (8) | packed, sealed by the data key
 //! ```
 
 use std::collections::VecDeque;
@@ -14,9 +21,11 @@ use holdfast_base::codec::checksum::{append_checksum, strip_checksum};
 use holdfast_base::codec::hex;
 use holdfast_base::rt;
 use holdfast_base::types::ClusterId;
+use holdfast_proto::encryption::{Key, KeyId, SEAL_BYTES};
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 
+use super::encryption::{ArchiveStore, Decoding};
 use super::error::ArchiveError;
 use super::store::{ObjectInfo, ObjectStore, PutMode, StoreCall, StoreError};
 
@@ -34,9 +43,10 @@ pub(super) const OBJECT_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// One byte of a block stands for at most this many, so a small object cannot claim much memory.
 const LZ4_RATIO_MAX: usize = 255;
 const MAGIC: &[u8; 8] = b"HFARCH01";
+const ENCRYPTED_MAGIC: &[u8; 8] = b"HFARCH02";
 
 /// For an object of several megabytes on a slow link.
-const OBJECT_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const OBJECT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Several chunks of a base share the link.
 pub(super) const CHUNK_TIMEOUT: Duration = Duration::from_secs(300);
 /// For hundreds of thousands of objects.
@@ -50,30 +60,50 @@ const RETRY_DELAYS: &[Duration] =
 /// The archive of one cluster. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Archive {
-    store: Arc<dyn ObjectStore>,
+    store: ArchiveStore,
     timeline: Arc<str>,
     retry_delays: &'static [Duration],
     /// See [`Archive::passing_unreadable`].
     is_unreadable_damage: bool,
 }
 
-/// Content in the form in which it is stored.
-pub(super) struct Encoded {
-    pub digest: Bytes,
-    pub stored: Bytes,
+/// Turns content into objects: with a data key, or plain.
+#[derive(Clone)]
+pub(super) struct Encoding(pub Option<Key>);
+
+impl Encoding {
+    pub fn digest(&self, content: &[u8]) -> Bytes {
+        self.0.as_ref().map_or_else(|| sha256(content), |key| key.digest(content).into())
+    }
+
+    /// The size of the object for the result of [`pack`].
+    pub fn stored_bytes(&self, packed: &[u8]) -> u64 {
+        let added = if self.0.is_some() { size_of::<KeyId>() + SEAL_BYTES } else { size_of::<u32>() };
+        (MAGIC.len() + packed.len() + added) as u64
+    }
+
+    /// `path` includes the timeline.
+    pub fn encode(&self, path: &str, packed: &[u8]) -> Bytes {
+        let Some(key) = &self.0 else {
+            let mut stored = [MAGIC.as_slice(), packed].concat();
+            append_checksum(&mut stored);
+            return stored.into();
+        };
+        [ENCRYPTED_MAGIC.as_slice(), &key.id().0, &key.seal(path.as_bytes(), packed)].concat().into()
+    }
 }
 
-impl Encoded {
-    pub fn new(content: &[u8], digest: Bytes) -> Self {
-        let mut stored = [MAGIC.as_slice(), &lz4_flex::compress_prepend_size(content)].concat();
-        append_checksum(&mut stored);
-        Self { digest, stored: stored.into() }
-    }
+pub(super) fn pack(content: &[u8]) -> Vec<u8> {
+    lz4_flex::compress_prepend_size(content)
+}
 
-    pub fn of_message(message: &impl Message) -> Self {
-        let content = message.encode_to_vec();
-        Self::new(&content, sha256(&content))
-    }
+fn unpack(packed: &[u8]) -> Result<Bytes, &'static str> {
+    let unpacked = packed.split_first_chunk::<4>().and_then(|(length, block)| {
+        let length = u32::from_le_bytes(*length) as usize;
+        let length_max = OBJECT_BYTES_MAX.min(block.len().saturating_mul(LZ4_RATIO_MAX));
+        (length <= length_max).then(|| lz4_flex::decompress(block, length).ok())?
+    });
+    unpacked.map(Bytes::from).ok_or("invalid compression")
 }
 
 pub(super) fn sha256(content: &[u8]) -> Bytes {
@@ -93,25 +123,35 @@ pub(super) fn key_of(dir: &str, numbers: &[u64], digest: &[u8]) -> String {
     format!("{dir}/{numbers}{}", hex(digest))
 }
 
-/// The content, if it matches the digest in the key.
-pub(super) fn decode(key: &str, stored: &[u8]) -> Result<Bytes, ArchiveError> {
-    let damaged = |detail| ArchiveError::damaged(key, detail);
-    let checked = strip_checksum(stored).ok_or_else(|| damaged("checksum mismatch"))?;
-    let framed = checked.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk::<4>);
-    let (length, block) = framed.ok_or_else(|| damaged("unknown format; use the version that wrote it"))?;
-    let length = u32::from_le_bytes(*length) as usize;
-    let length_max = OBJECT_BYTES_MAX.min(block.len().saturating_mul(LZ4_RATIO_MAX));
-    let content = (length <= length_max).then(|| lz4_flex::decompress(block, length).ok()).flatten();
-    let content = content.ok_or_else(|| damaged("invalid compression"))?;
-    if !key.ends_with(&hex(&sha256(&content))) {
-        return Err(damaged("content does not match the digest in the name"));
+/// The data key that an encrypted object names, and the sealed rest.
+fn split_encrypted(stored: &[u8]) -> Option<(KeyId, &[u8])> {
+    stored.strip_prefix(ENCRYPTED_MAGIC)?.split_first_chunk().map(|(id, sealed)| (KeyId(*id), sealed))
+}
+
+/// The content, if it belongs to this path. Otherwise the damage.
+fn decode(decoding: &Decoding, path: &str, stored: &[u8]) -> Result<Bytes, &'static str> {
+    if let Decoding::Encrypted(key) = decoding {
+        let (_, sealed) = split_encrypted(stored).ok_or("not encrypted, in an encrypted archive")?;
+        let packed = key.as_ref().ok_or("its data key is not in the keyring")?.open(path.as_bytes(), sealed);
+        return unpack(&packed.ok_or("authentication failed: changed, or copied from another object")?);
     }
-    Ok(content.into())
+    let encrypted = split_encrypted(stored).map(|_| "encrypted, in an archive without a keyring");
+    let checked = strip_checksum(stored).ok_or(encrypted.unwrap_or("checksum mismatch"))?;
+    let content = unpack(checked.strip_prefix(MAGIC).ok_or("unknown format; use the version that wrote it")?)?;
+    if !path.ends_with(&hex(&sha256(&content))) {
+        return Err("content does not match the digest in the name");
+    }
+    Ok(content)
 }
 
 impl Archive {
-    pub fn new(store: Arc<dyn ObjectStore>, timeline: &str) -> Self {
-        Self { store, timeline: timeline.into(), retry_delays: RETRY_DELAYS, is_unreadable_damage: false }
+    pub fn new(store: &ArchiveStore, timeline: &str) -> Self {
+        Self {
+            store: store.clone(),
+            timeline: timeline.into(),
+            retry_delays: RETRY_DELAYS,
+            is_unreadable_damage: false,
+        }
     }
 
     /// The random `history_id` distinguishes clusters that were created with the same settings.
@@ -120,9 +160,8 @@ impl Archive {
     }
 
     /// The timelines in a store, sorted.
-    pub async fn timelines(store: &Arc<dyn ObjectStore>) -> Result<Vec<String>, ArchiveError> {
-        let root = Self::new(Arc::clone(store), "");
-        let names = root.attempts(LIST_TIMEOUT, || store.list_dirs("")).await;
+    pub async fn timelines(store: &ArchiveStore) -> Result<Vec<String>, ArchiveError> {
+        let names = Self::new(store, "").attempts(LIST_TIMEOUT, || store.objects.list_dirs("")).await;
         let mut names = names.map_err(|error| store_error("list", "timelines", &error))?;
         names.retain(|name| Self::is_timeline(name));
         names.sort();
@@ -141,11 +180,11 @@ impl Archive {
 
     /// The directories below the top that have timelines, sorted. Searches the shallow ones first, and passes over
     /// those that cannot be listed.
-    pub async fn search(store: &dyn ObjectStore) -> Vec<String> {
+    pub async fn search(store: &ArchiveStore) -> Vec<String> {
         let (mut queue, mut found) = (VecDeque::from([String::new()]), Vec::new());
         for _ in 0..SEARCHED_DIRS_MAX {
             let Some(dir) = queue.pop_front() else { break };
-            let listed = within(OBJECT_TIMEOUT, store.list_dirs(&dir)).await.unwrap_or_default();
+            let listed = within(OBJECT_TIMEOUT, store.objects.list_dirs(&dir)).await.unwrap_or_default();
             let is_timeline = |path: &String| path.rsplit('/').next().is_some_and(Self::is_timeline);
             let (timelines, others): (Vec<_>, Vec<_>) = listed.into_iter().partition(is_timeline);
             found.extend((!timelines.is_empty() && !dir.is_empty()).then_some(dir));
@@ -178,7 +217,11 @@ impl Archive {
     }
 
     pub(super) fn store(&self) -> &dyn ObjectStore {
-        self.store.as_ref()
+        self.store.objects.as_ref()
+    }
+
+    pub(super) fn keys(&self) -> &ArchiveStore {
+        &self.store
     }
 
     pub(super) fn path(&self, key: &str) -> String {
@@ -188,7 +231,7 @@ impl Archive {
     /// Never overwrites. An object that exists must be whole: an earlier attempt may have written it.
     pub(super) async fn put(&self, key: &str, stored: Bytes) -> Result<(), ArchiveError> {
         let path = self.path(key);
-        match self.attempts(timeout_of(key), || self.store.put(&path, stored.clone(), PutMode::Create)).await {
+        match self.attempts(timeout_of(key), || self.store().put(&path, stored.clone(), PutMode::Create)).await {
             Err(StoreError::Exists) => self.get(key, |_| Ok(())).await,
             put => put.map_err(|error| store_error("put", key, &error)),
         }
@@ -201,7 +244,7 @@ impl Archive {
         take: impl FnOnce(Bytes) -> Result<T, ArchiveError> + Send + 'static,
     ) -> Result<T, ArchiveError> {
         let (path, key) = (self.path(key), key.to_owned());
-        let get = || self.attempts(timeout_of(&key), || self.store.get(&path));
+        let get = || self.attempts(timeout_of(&key), || self.store().get(&path));
         let mut got = get().await;
         // Once more after the store has answered, because an outage may just have ended.
         let is_store_up =
@@ -210,7 +253,11 @@ impl Archive {
             got = get().await;
         }
         match got {
-            Ok(stored) => rt::spawn_blocking(move || take(decode(&key, &stored)?)).await?,
+            Ok(stored) => {
+                let decoding = self.decoding(split_encrypted(&stored).map(|(id, _)| id)).await?;
+                let damaged = move |detail| ArchiveError::damaged(&key, detail);
+                rt::spawn_blocking(move || take(decode(&decoding, &path, &stored).map_err(damaged)?)).await?
+            }
             Err(StoreError::NotFound) => Err(ArchiveError::damaged(&key, "missing")),
             Err(error) if is_store_up => Err(ArchiveError::damaged(&key, format!("unreadable: {error}"))),
             Err(error) => Err(store_error("get", &key, &error)),
@@ -238,21 +285,27 @@ impl Archive {
         numbers: &[u64],
         message: impl Message + 'static,
     ) -> Result<String, ArchiveError> {
-        let encoded = rt::spawn_blocking(move || Encoded::of_message(&message)).await?;
-        let key = key_of(dir, numbers, &encoded.digest);
-        self.put(&key, encoded.stored).await.map(|()| key)
+        let (encoding, archive) = (Encoding(self.key_for_writing().await?), self.clone());
+        let prefix = key_of(dir, numbers, &[]);
+        let encoded = rt::spawn_blocking(move || {
+            let content = message.encode_to_vec();
+            let key = prefix + &hex(&encoding.digest(&content));
+            (encoding.encode(&archive.path(&key), &pack(&content)), key)
+        });
+        let (stored, key) = encoded.await?;
+        self.put(&key, stored).await.map(|()| key)
     }
 
     /// The objects in `dir`, or all if that is empty. Sorted by key.
     pub(super) async fn list(&self, dir: &str) -> Result<Vec<ObjectInfo>, ArchiveError> {
         let path = self.path(dir);
-        self.sorted(dir, self.attempts(LIST_TIMEOUT, || self.store.list(path.trim_end_matches('/'))).await).await
+        self.sorted(dir, self.attempts(LIST_TIMEOUT, || self.store().list(path.trim_end_matches('/'))).await).await
     }
 
     /// Those whose names begin with these numbers or higher ones.
     pub(super) async fn list_from(&self, dir: &str, numbers: &[u64]) -> Result<Vec<ObjectInfo>, ArchiveError> {
         let (path, after) = (self.path(dir), self.path(&key_of(dir, numbers, &[])));
-        self.sorted(dir, self.attempts(LIST_TIMEOUT, || self.store.list_after(&path, &after)).await).await
+        self.sorted(dir, self.attempts(LIST_TIMEOUT, || self.store().list_after(&path, &after)).await).await
     }
 
     async fn sorted(
@@ -273,11 +326,15 @@ impl Archive {
 
     pub(super) async fn delete(&self, key: &str) -> Result<(), ArchiveError> {
         let path = self.path(key);
-        let deleted = self.attempts(OBJECT_TIMEOUT, || self.store.delete(&path)).await;
+        let deleted = self.attempts(OBJECT_TIMEOUT, || self.store().delete(&path)).await;
         deleted.map_err(|error| store_error("delete", key, &error))
     }
 
-    async fn attempts<'a, T>(&self, timeout: Duration, call: impl Fn() -> StoreCall<'a, T>) -> Result<T, StoreError> {
+    pub(super) async fn attempts<'a, T>(
+        &self,
+        timeout: Duration,
+        call: impl Fn() -> StoreCall<'a, T>,
+    ) -> Result<T, StoreError> {
         let mut delays = self.retry_delays.iter();
         loop {
             match (within(timeout, call()).await, delays.next()) {

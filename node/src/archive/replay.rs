@@ -56,6 +56,16 @@ impl Stop {
 
 /// Returns whether it has reached the stop, which must be ahead.
 pub(super) fn replay(engine: &dyn Engine, entries: &[RawEntry], stop: Stop) -> Result<bool, ArchiveError> {
+    replay_with(engine, entries, stop, write_effects)
+}
+
+/// The same with another way to store the effects.
+pub(super) fn replay_with(
+    engine: &dyn Engine,
+    entries: &[RawEntry],
+    stop: Stop,
+    write: fn(&dyn Engine, Effects) -> Result<(), ArchiveError>,
+) -> Result<bool, ArchiveError> {
     for raw in entries.chunks(GROUP_ENTRIES_MAX) {
         let mut group = raw.iter().cloned().map(entry::decode).collect::<Result<Vec<_>, _>>()?;
         let excluded = group.iter().position(|entry| stop.excludes(entry));
@@ -64,7 +74,7 @@ pub(super) fn replay(engine: &dyn Engine, entries: &[RawEntry], stop: Stop) -> R
             let effects = effects_of(engine, &group, stop)?;
             let is_reached = stop.is_reached(effects.revision);
             group.drain(..effects.entry_count());
-            write_effects(engine, effects)?;
+            write(engine, effects)?;
             if is_reached {
                 return Ok(true);
             }

@@ -235,7 +235,7 @@ impl Archive {
         workspace.clear(Some(restored)).await.and(Err(error))
     }
 
-    async fn restore_first_base(
+    pub(super) async fn restore_first_base(
         &self,
         catalog: &Catalog,
         candidates: Vec<&Base>,

@@ -23,7 +23,7 @@ use prost::Message as _;
 use super::*;
 use crate::apply::entry::{self, KIND_BATCH, KIND_BLANK};
 
-const TIMELINE: &str = "0000000000000001-0000000000000002";
+pub(super) const TIMELINE: &str = "0000000000000001-0000000000000002";
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
 type Keys = Vec<holdfast_proto::mvccpb::KeyValue>;
@@ -39,9 +39,9 @@ fn keys_at(view: &dyn View, at: AsOf) -> Keys {
 }
 
 /// A member that applies random entries, and its archive.
-struct Cluster {
-    objects: Arc<MemoryObjectStore>,
-    archive: Archive,
+pub(super) struct Cluster {
+    pub objects: Arc<MemoryObjectStore>,
+    pub archive: Archive,
     disk: Arc<FaultyDisk>,
     store: Arc<Store>,
     random: TestRng,
@@ -58,11 +58,16 @@ struct Cluster {
 impl Cluster {
     /// With three bases, each followed by segments.
     async fn new(timeline: &str, seed: u64, segments: usize) -> Self {
-        let (objects, disk) = (Arc::new(MemoryObjectStore::default()), Arc::new(FaultyDisk::new(seed)));
+        let objects = Arc::new(MemoryObjectStore::default());
+        Self::with(Archive::new(&ArchiveStore::without_key(objects.clone()), timeline), objects, seed, segments).await
+    }
+
+    pub async fn with(archive: Archive, objects: Arc<MemoryObjectStore>, seed: u64, segments: usize) -> Self {
+        let disk = Arc::new(FaultyDisk::new(seed));
         let engines = Arc::new(MemoryEngineFactory::new(disk.clone()));
         let store = Arc::new(Store::open(engines, disk.clone(), Path::new("/data"), FeatureLevel::SUPPORTED).unwrap());
         let mut cluster = Self {
-            archive: Archive::new(objects.clone(), timeline),
+            archive,
             objects,
             disk,
             store,
@@ -119,7 +124,7 @@ impl Cluster {
         self.log.push(raw);
     }
 
-    async fn write_segment(&mut self) {
+    pub async fn write_segment(&mut self) {
         for _ in 0..=self.below(4) {
             let LogId { term, index } = self.log.last().unwrap().log_id;
             if self.below(10) == 0 {
@@ -135,7 +140,7 @@ impl Cluster {
     }
 
     /// As one entry in a segment of its own.
-    async fn write_commands(&mut self, commands: Vec<Command>) {
+    pub async fn write_commands(&mut self, commands: Vec<Command>) {
         let LogId { term, index } = self.log.last().unwrap().log_id;
         let batch = Batch { leader_unix_ms: self.unix_ms, commands, parts: Vec::new() };
         self.apply(LogId { term, index: index + 1 }, Some(batch));
@@ -150,7 +155,7 @@ impl Cluster {
         self.archive.put_log_end(self.link.index, None).await.unwrap();
     }
 
-    async fn make_base(&mut self) -> ArchivedBase {
+    pub async fn make_base(&mut self) -> ArchivedBase {
         let source = BaseSource {
             store: Arc::clone(&self.store),
             disk: self.disk.clone(),
@@ -165,14 +170,14 @@ impl Cluster {
     }
 
     /// A restored state must be one that the member had.
-    async fn restore(&self, target: RestoreTarget) -> Result<Restored, ArchiveError> {
+    pub async fn restore(&self, target: RestoreTarget) -> Result<Restored, ArchiveError> {
         let catalog = self.archive.catalog().await?;
         let restored = self.archive.restore(&catalog, target, &workspace(), &Progress::default()).await?;
         assert_eq!(keys_at(&*restored.engine.view(), AsOf::Newest), self.history[&restored.revision.0], "{target}");
         Ok(restored)
     }
 
-    async fn verify(&self) -> Verified {
+    pub async fn verify(&self) -> Verified {
         let (catalog, progress) = (self.archive.catalog().await.unwrap(), Progress::default());
         let mut verified = Verified::of_listing(&catalog, self.link.index, self.base.as_ref().map(|base| &*base.key));
         self.archive.verify_checksums(&catalog, &mut verified, &progress).await.unwrap();
@@ -180,7 +185,7 @@ impl Cluster {
         verified
     }
 
-    fn keys(&self, dir: &str) -> Vec<String> {
+    pub fn keys(&self, dir: &str) -> Vec<String> {
         self.objects.objects.lock().keys().filter(|key| key.contains(dir)).cloned().collect()
     }
 

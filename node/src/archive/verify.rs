@@ -104,6 +104,7 @@ impl Archive {
         verified: &mut Verified,
         progress: &Progress,
     ) -> Result<(), ArchiveError> {
+        self.verify_keyring().await?.into_iter().for_each(|problem| verified.add(problem, false));
         let newest: BTreeSet<String> = catalog.bases.last().into_iter().flat_map(Base::chunks).map(chunk_key).collect();
         // The listing has shown which are missing.
         let files =

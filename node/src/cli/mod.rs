@@ -1,4 +1,4 @@
-//! The command line: `serve`, `dev`, `restore`, `snapshot`, `verify`, `version`; etcd's if it is called `etcd`.
+//! The command line: `serve`, `dev`, `restore`, `snapshot`, `verify`, `audit`, `version`; as `etcd`, etcd's.
 //!
 //! Exit codes:
 //!
@@ -13,6 +13,7 @@
 //! A supervisor should restart the program after 70 and after a signal, but not after 2, which would repeat.
 
 mod allocator;
+mod audit;
 mod dev;
 mod etcd;
 mod event_layer;
@@ -66,6 +67,7 @@ pub fn run() -> ExitCode {
         Some(("restore", matches)) => restore::run(matches),
         Some(("snapshot", matches)) => snapshot::run(matches),
         Some(("verify", matches)) => verify::run(matches),
+        Some(("audit", matches)) => audit::run(matches),
         Some(("completion", matches)) => manual::completion(matches),
         Some(("man", matches)) => manual::man(matches),
         _ => print::output(&version_text()),
@@ -98,6 +100,7 @@ fn command() -> Command {
         .subcommand(restore::command())
         .subcommand(snapshot::command())
         .subcommand(verify::command())
+        .subcommand(audit::command())
         .subcommands(manual::commands())
         .subcommand(Command::new("version").about("Print the versions"))
 }

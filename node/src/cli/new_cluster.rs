@@ -1,12 +1,11 @@
 //! The flags that `restore` and `snapshot restore` share: the member to create, and the revisions of its cluster.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches};
 use holdfast_base::types::MemberRole;
-use holdfast_node::archive::{ObjectStore, StoreLocation};
+use holdfast_node::archive::{ArchiveStore, StoreLocation};
 use holdfast_node::config::{CompatMode, peer_urls_by_name};
 use holdfast_node::node::{NewCluster, NewRevisions};
 
@@ -98,7 +97,7 @@ impl NewMember {
 }
 
 /// Reads `archive` unless the revisions are kept. As in etcd, `--bump-revision 0` keeps them too.
-pub async fn revisions(matches: &ArgMatches, archive: Option<&Arc<dyn ObjectStore>>) -> NewRevisions {
+pub async fn revisions(matches: &ArgMatches, archive: Option<&ArchiveStore>) -> NewRevisions {
     let bump = matches.get_one::<u64>("bump-revision").copied();
     if matches.get_flag("keep-revisions") || (bump == Some(0) && !matches.get_flag("mark-compacted")) {
         return NewRevisions::Kept;

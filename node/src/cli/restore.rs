@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use holdfast_base::rt;
 use holdfast_base::types::ByteSize;
-use holdfast_node::archive::{Archive, ObjectStore, Progress, StoreLocation, Verified, check_url};
+use holdfast_node::archive::{Archive, ArchiveStore, KeySources, Progress, StoreLocation, Verified, check_url};
 use holdfast_node::config::all_peer_urls_by_name;
 use holdfast_node::node::io::Io;
 use holdfast_node::node::{ArchiveRestoreOptions, ArchiveRestoreSummary, NewCluster, NewRevisions, restore_archive};
 use holdfast_proto::ProgressLine;
+use holdfast_proto::v1::restore_target::Point;
 use holdfast_proto::v1::{ArchiveListing, RestoreTarget};
 
 use super::new_cluster::{self, NewMember};
@@ -34,6 +34,9 @@ pub fn command() -> Command {
         .args_override_self(true)
         .arg(value("from", "URL", "The --archive-url of the old cluster").required_unless_present("config-file"))
         .arg(value("options-file", "FILE", "Credentials and settings of the store, as --archive-options-file"))
+        .arg(value("archive-key-file", "FILE", "A master key, if the archive is encrypted"))
+        .arg(value("archive-kms-socket", "FILE", "The KMS plugin with a master key, if the archive is encrypted"))
+        .arg(value("as-of", "TIME", "Read an S3 bucket with versions as it was at this time, before an attack"))
         .arg(value("timeline", "ID", "The cluster, if the archive has several; --list shows them"))
         .arg(
             Arg::new("list")
@@ -78,7 +81,7 @@ pub fn run(matches: &ArgMatches) -> u8 {
         Err(error) => return fail(EXIT_START_FAILED, &format!("runtime start failed: {error}")),
     };
     let io = Io::real();
-    let store = io.object_stores.open(&location);
+    let store = io.open_archive(&location);
     let done = runtime.block_on(async {
         if plan.is_none()
             && let Some(code) = list_below(&io, &store, &location).await?
@@ -108,10 +111,24 @@ pub fn run(matches: &ArgMatches) -> u8 {
 
 /// The flags override the archive of `--config-file`.
 fn location(matches: &ArgMatches, configured: Option<StoreLocation>) -> Result<StoreLocation, String> {
-    let (url, options_file) = configured.map_or((None, None), |location| (Some(location.url), location.options_file));
-    let url = text(matches, "from").or(url).ok_or("--from missing: the --config-file has no archive-url")?;
+    let url = text(matches, "from").or(configured.as_ref().map(|configured| configured.url.clone()));
+    let url = url.ok_or("--from missing: the --config-file has no archive-url")?;
     let url = check_url(&url).map_err(|expected| format!("invalid --from: expected {expected}"))?;
-    Ok(StoreLocation { url, options_file: text(matches, "options-file").map(PathBuf::from).or(options_file) })
+    let configured = configured.unwrap_or_else(|| StoreLocation::new(&url));
+    let path = |name| text(matches, name).map(PathBuf::from);
+    let keys = KeySources { file: path("archive-key-file"), kms_socket: path("archive-kms-socket") };
+    let as_of_unix_ms = match text(matches, "as-of").map(|time| RestoreTarget::parse(&time).map(|it| it.point)) {
+        None => None,
+        Some(_) if !url.starts_with("s3://") => return Err("--as-of needs an s3:// bucket with versions".to_owned()),
+        Some(Ok(Some(Point::UnixS(unix_s)))) => Some(unix_s.saturating_mul(1000)),
+        Some(_) => return Err("--as-of: expected a time like 14:31 (today, local) or 2025-06-30T14:31:05Z".to_owned()),
+    };
+    Ok(StoreLocation {
+        url,
+        options_file: path("options-file").or(configured.options_file),
+        keys: if keys.is_any() { keys } else { configured.keys },
+        as_of_unix_ms,
+    })
 }
 
 /// `None` with `--list`. The caller sets the revisions, which depend on the archive.
@@ -143,7 +160,7 @@ fn plan(matches: &ArgMatches, member: NewMember) -> Result<Option<ArchiveRestore
 }
 
 /// At least one.
-async fn archives(store: &Arc<dyn ObjectStore>, url: &str, wanted: Option<String>) -> Result<Vec<Archive>, String> {
+async fn archives(store: &ArchiveStore, url: &str, wanted: Option<String>) -> Result<Vec<Archive>, String> {
     let all = Archive::timelines(store).await.map_err(|error| error.to_string())?;
     let chosen: Vec<_> = all.iter().filter(|name| wanted.as_ref().is_none_or(|wanted| wanted == *name)).collect();
     match wanted {
@@ -155,22 +172,19 @@ async fn archives(store: &Arc<dyn ObjectStore>, url: &str, wanted: Option<String
             ),
         }),
         Some(wanted) if chosen.is_empty() => Err(format!("no timeline {wanted} in {url}: it has {}", all.join(", "))),
-        _ => Ok(chosen
-            .into_iter()
-            .map(|timeline| Archive::new(Arc::clone(store), timeline).passing_unreadable())
-            .collect()),
+        _ => Ok(chosen.into_iter().map(|timeline| Archive::new(store, timeline).passing_unreadable()).collect()),
     }
 }
 
 /// Lists the archives below a URL that is none itself, and returns the exit code. `None` if there are none.
-async fn list_below(io: &Io, store: &Arc<dyn ObjectStore>, top: &StoreLocation) -> Result<Option<u8>, String> {
+async fn list_below(io: &Io, store: &ArchiveStore, top: &StoreLocation) -> Result<Option<u8>, String> {
     if !Archive::timelines(store).await.map_err(|error| error.to_string())?.is_empty() {
         return Ok(None);
     }
     let mut code = None;
-    for dir in Archive::search(store.as_ref()).await {
+    for dir in Archive::search(store).await {
         let location = StoreLocation { url: format!("{}/{dir}", top.url), ..top.clone() };
-        let (listing, found) = list(&archives(&io.object_stores.open(&location), &location.url, None).await?).await?;
+        let (listing, found) = list(&archives(&io.open_archive(&location), &location.url, None).await?).await?;
         let found = print::output(&format!("--from {}\n{listing}", quoted(&location.url))).max(found);
         code = Some(code.map_or(found, |earlier| if earlier == found { found } else { EXIT_INCOMPLETE }));
     }
@@ -257,16 +271,20 @@ fn report(
 
 fn start_commands(plan: &ArchiveRestoreOptions, from: &StoreLocation) -> Vec<String> {
     let mut lines = vec!["Start each member with its usual flags for clients and TLS, and these:".to_owned()];
-    let options = from.options_file.as_ref().map(|file| format!(" --archive-options-file {}", quoted(file.display())));
+    let files =
+        [("options-file", &from.options_file), ("key-file", &from.keys.file), ("kms-socket", &from.keys.kms_socket)];
+    let flag =
+        |(name, file): &(_, &Option<PathBuf>)| Some(format!(" --archive-{name} {}", quoted(file.as_ref()?.display())));
+    let options: String = files.iter().filter_map(flag).collect();
+    // The bucket is as the attacker has left it.
+    let url = if from.as_of_unix_ms.is_some() { "NEW_URL".to_owned() } else { quoted(&from.url) };
     for (name, dir) in &plan.data_dirs {
         let urls = plan.cluster.members[name].join(",");
         let listen = listen_urls(&plan.cluster.members[name]);
         lines.push(format!(
             "  holdfast serve --name {name} --data-dir {} --listen-peer-urls {listen} \
-             --initial-advertise-peer-urls {urls} --archive-url {}{}",
+             --initial-advertise-peer-urls {urls} --archive-url {url}{options}",
             quoted(dir.display()),
-            quoted(&from.url),
-            options.as_deref().unwrap_or_default()
         ));
     }
     lines

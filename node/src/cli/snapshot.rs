@@ -6,12 +6,16 @@ use std::path::{Path, PathBuf};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use holdfast_base::env::RealDisk;
 use holdfast_base::types::ByteSize;
+use holdfast_node::archive::read_key_file;
 use holdfast_node::etcd_snapshot::{DigestCheck, SnapshotReader, Summary};
 use holdfast_node::node::io::Io;
 use holdfast_node::node::{ReplayStop, RestoreOptions, restore, save_snapshot};
+use holdfast_proto::encryption::Key;
 
 use super::new_cluster::{self, NewMember};
 use super::{EXIT_START_FAILED, EXIT_USAGE, print};
+
+const KEY_FILE: &str = "encryption-key-file";
 
 pub(super) fn value(name: &'static str, placeholder: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(placeholder).help(help).allow_hyphen_values(true)
@@ -19,6 +23,7 @@ pub(super) fn value(name: &'static str, placeholder: &'static str, help: &'stati
 
 pub fn command() -> Command {
     let file = || Arg::new("file").value_name("FILE").required(true).help("A file of `etcdctl snapshot save`");
+    let key_file = || value(KEY_FILE, "FILE", "The key of an encrypted snapshot");
     let restore = Command::new("restore")
         .about("Create a data directory from a snapshot, Holdfast's or etcd's: once for each member of a new cluster")
         .args_override_self(true)
@@ -47,16 +52,24 @@ pub fn command() -> Command {
     Command::new("snapshot")
         .about("Save, check or restore a snapshot file, without a server")
         .subcommand_required(true)
-        .subcommand(save)
-        .subcommand(restore)
-        .subcommand(status)
+        .subcommand(save.arg(value(KEY_FILE, "FILE", "Encrypt the snapshot with the first key in this file")))
+        .subcommand(restore.arg(key_file()))
+        .subcommand(status.arg(key_file()))
 }
 
 pub fn run(matches: &ArgMatches) -> u8 {
-    match matches.subcommand() {
-        Some(("save", matches)) => run_save(matches),
-        Some(("restore", matches)) => run_restore(matches),
-        Some(("status", matches)) => run_status(matches),
+    let Some((name, matches)) = matches.subcommand() else { return EXIT_USAGE };
+    let keys = match text(matches, KEY_FILE).map(|file| read_key_file(&RealDisk, Path::new(&file))).transpose() {
+        Ok(keys) => keys.unwrap_or_default(),
+        Err(error) => {
+            print::error(&format!("holdfast: {error}"));
+            return EXIT_USAGE;
+        }
+    };
+    match name {
+        "save" => run_save(matches, keys.first()),
+        "restore" => run_restore(matches, keys),
+        "status" => run_status(matches, &keys),
         _ => EXIT_USAGE,
     }
 }
@@ -65,7 +78,7 @@ pub(super) fn text(matches: &ArgMatches, name: &str) -> Option<String> {
     matches.get_one::<String>(name).cloned()
 }
 
-fn run_restore(matches: &ArgMatches) -> u8 {
+fn run_restore(matches: &ArgMatches, keys: Vec<Key>) -> u8 {
     let fail = |code, error: &dyn std::fmt::Display| {
         print::error(&format!("holdfast: {error}"));
         code
@@ -75,7 +88,7 @@ fn run_restore(matches: &ArgMatches) -> u8 {
         Err(wrong) => return fail(EXIT_USAGE, &wrong),
     };
     let io = Io::real();
-    let archive = member.archive.map(|location| io.object_stores.open(&location));
+    let archive = member.archive.map(|location| io.open_archive(&location));
     let revisions = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(new_cluster::revisions(matches, archive.as_ref())),
         Err(error) => return fail(EXIT_START_FAILED, &format!("runtime start failed: {error}")),
@@ -83,6 +96,7 @@ fn run_restore(matches: &ArgMatches) -> u8 {
     let plan = RestoreOptions {
         file: PathBuf::from(text(matches, "file").unwrap_or_default()),
         check: if matches.get_flag("skip-hash-check") { DigestCheck::Skipped } else { DigestCheck::Required },
+        keys,
         data_dir: member.data_dir.unwrap_or_else(|| format!("{}.etcd", member.name).into()),
         wal_dir: member.wal_dir,
         name: member.name,
@@ -106,10 +120,10 @@ fn run_restore(matches: &ArgMatches) -> u8 {
     }
 }
 
-fn run_save(matches: &ArgMatches) -> u8 {
+fn run_save(matches: &ArgMatches, key: Option<&Key>) -> u8 {
     let [file, data_dir] = ["file", "data-dir"].map(|name| PathBuf::from(text(matches, name).unwrap_or_default()));
     let wal_dir = text(matches, "wal-dir").map_or_else(|| data_dir.join("wal"), PathBuf::from);
-    let saved = match save_snapshot(&data_dir, &wal_dir, &file) {
+    let saved = match save_snapshot(&data_dir, &wal_dir, &file, key) {
         Ok(saved) => saved,
         Err(error) => {
             print::error(&format!("holdfast: {error}"));
@@ -126,11 +140,11 @@ fn run_save(matches: &ArgMatches) -> u8 {
     print::output(&format!("saved {}: revision {}, up to log entry {}", file.display(), saved.revision, saved.applied))
 }
 
-fn run_status(matches: &ArgMatches) -> u8 {
+fn run_status(matches: &ArgMatches, keys: &[Key]) -> u8 {
     let path = text(matches, "file").unwrap_or_default();
     // Like etcdutl, accepts a database without a digest. `restore` verifies the digest.
-    let summary =
-        SnapshotReader::open(&RealDisk, Path::new(&path), DigestCheck::Skipped).and_then(|file| file.summary());
+    let summary = SnapshotReader::open_with_keys(&RealDisk, Path::new(&path), DigestCheck::Skipped, keys)
+        .and_then(|file| file.summary());
     match summary {
         Ok(summary) => print::output(&format_summary(summary, &text(matches, "write-out").unwrap_or_default())),
         Err(error) => {

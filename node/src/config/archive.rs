@@ -7,20 +7,22 @@ use super::ConfigError;
 use super::flags::{SETTINGS, is_about_archive};
 use super::resolve::FlagReader;
 use super::values::{self, InvalidValue};
-use crate::archive::{ArchiveSettings, Retention, StoreAccess, check_url};
+use crate::archive::{ArchiveSettings, KeySources, Retention, StoreAccess, check_url};
 
 /// Of weeks and of months.
 const POINTS_MAX: u64 = 1200;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Settings that also serve to read the archives of other clusters.
-const ACCESS_SETTINGS: [&str; 2] = ["archive-options-file", "archive-scratch-dir"];
+const ACCESS_SETTINGS: [&str; 4] =
+    ["archive-options-file", "archive-key-file", "archive-kms-socket", "archive-scratch-dir"];
 
 pub(super) fn access(reader: &FlagReader<'_>, data_dir: &Path) -> Result<StoreAccess, ConfigError> {
     let path = |name| reader.read(name, "", |text| Ok(Some(PathBuf::from(text)).filter(|_| !text.is_empty())));
-    let [options_file, scratch_dir] = ACCESS_SETTINGS.map(path);
+    let [options_file, key_file, kms_socket, scratch_dir] = ACCESS_SETTINGS.map(path);
     let scratch_dir = scratch_dir?.unwrap_or(StoreAccess::new(data_dir).scratch_dir);
-    Ok(StoreAccess { options_file: options_file?, scratch_dir })
+    let keys = KeySources { file: key_file?, kms_socket: kms_socket? };
+    Ok(StoreAccess { options_file: options_file?, keys, scratch_dir })
 }
 
 /// `None` without `--archive-url`.

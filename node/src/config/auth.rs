@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_store::auth::TokenSettings;
 
 use super::values::{self, InvalidValue};
-use crate::api::AuditSettings;
+use crate::api::{AuditRetention, AuditSettings};
 
 const EXPECTED_FORMAT: &str = "simple, or jwt,sign-method=METHOD,pub-key=FILE,priv-key=FILE,ttl=DURATION";
 
@@ -54,11 +54,11 @@ fn file(text: &str) -> Result<PathBuf, InvalidValue> {
 }
 
 /// `stderr`, or a file; empty means off.
-pub fn audit(text: &str, bytes_max: u64) -> Result<AuditSettings, InvalidValue> {
+pub fn audit(text: &str, retention: AuditRetention) -> Result<AuditSettings, InvalidValue> {
     match text.trim() {
         "" => Ok(AuditSettings::Off),
         "stderr" => Ok(AuditSettings::Stderr),
-        path => Ok(AuditSettings::File { path: file(path)?, bytes_max }),
+        path => Ok(AuditSettings::File { path: file(path)?, retention }),
     }
 }
 
@@ -92,8 +92,9 @@ mod tests {
 
     #[test]
     fn audit_log_destination_is_parsed() {
-        assert_eq!(audit("", 9), Ok(AuditSettings::Off));
-        assert_eq!(audit("stderr", 9), Ok(AuditSettings::Stderr));
-        assert_eq!(audit("/a/b", 9), Ok(AuditSettings::File { path: "/a/b".into(), bytes_max: 9 }));
+        let retention = AuditRetention::default();
+        assert_eq!(audit("", retention), Ok(AuditSettings::Off));
+        assert_eq!(audit("stderr", retention), Ok(AuditSettings::Stderr));
+        assert_eq!(audit("/a/b", retention), Ok(AuditSettings::File { path: "/a/b".into(), retention }));
     }
 }

@@ -16,7 +16,7 @@ use super::sources::{RawValue, Sources};
 use super::urls::{self, Callers};
 use super::values::{self, InvalidValue, Switch};
 use super::{CompatMode, Config, ConfigError, archive, auth, http_access, initial_cluster, logging, placement, tls};
-use crate::api::{AUDIT_BYTES_MAX_DEFAULT, AuditSettings};
+use crate::api::{AuditRetention, AuditSettings};
 use crate::gateway::HttpAccess;
 use crate::member::{AutoCompaction, LearnerPromotion};
 use crate::node::settings::{Keepalive, Settings};
@@ -363,9 +363,14 @@ fn auth_settings(reader: &FlagReader<'_>) -> Result<AuthSettings, ConfigError> {
 }
 
 fn audit_settings(reader: &FlagReader<'_>) -> Result<AuditSettings, ConfigError> {
-    // Smaller files would be rotated constantly.
-    let bytes_max = reader.bytes("audit-log-max-bytes", AUDIT_BYTES_MAX_DEFAULT, 64 * 1024, i64::MAX as u64)?;
-    reader.read("audit-log-path", "", |text| auth::audit(text, bytes_max))
+    let default = AuditRetention::default();
+    let retention = AuditRetention {
+        // Smaller files would be rotated constantly.
+        bytes_max: reader.bytes("audit-log-max-bytes", default.bytes_max, 64 * 1024, i64::MAX as u64)?,
+        files_max: reader.number("audit-log-max-files", default.files_max, 1, 1000)?,
+        age_max: Some(reader.read("audit-log-max-age", "0", values::duration)?).filter(|age| !age.is_zero()),
+    };
+    reader.read("audit-log-path", "", |text| auth::audit(text, retention))
 }
 
 fn auto_compaction(reader: &FlagReader<'_>) -> Result<AutoCompaction, ConfigError> {

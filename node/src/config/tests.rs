@@ -318,7 +318,10 @@ fn tls_settings_are_parsed_per_port() {
     let tls = &settings.tls;
     let pair = KeyPairFiles { certificate: PathBuf::from("/c.pem"), key: PathBuf::from("/k.pem") };
     assert_eq!(tls.client.server_certificate, ServerCertSource::Files(pair));
-    assert_eq!(tls.client.client_cert_policy, ClientCertPolicy::RequiredAsUserName);
+    assert_eq!(
+        tls.client.client_cert_policy,
+        ClientCertPolicy::RequiredAsUserName(holdfast_base::types::UserNameField::CommonName)
+    );
     assert_eq!(tls.peer.server_certificate, ServerCertSource::SelfSigned);
     assert_eq!(
         tls.peer.client_cert_policy,

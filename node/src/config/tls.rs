@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_base::tls::{Suite, classify, suite_names};
 use holdfast_base::types::{
     AllowedCertNames, ClientCertPolicy, KeyPairFiles, PortTlsSettings, ServerCertSource, TlsSettings, TlsVersion,
-    has_tls,
+    UserNameField, has_tls,
 };
 
 use super::ConfigError;
@@ -27,6 +27,8 @@ struct TlsFlagNames {
     revoked: &'static str,
     allowed_cn: Option<&'static str>,
     allowed_hosts: &'static str,
+    allowed_uris: &'static str,
+    user: Option<&'static str>,
 }
 
 const CLIENT: TlsFlagNames = TlsFlagNames {
@@ -40,6 +42,8 @@ const CLIENT: TlsFlagNames = TlsFlagNames {
     revoked: "client-crl-file",
     allowed_cn: None,
     allowed_hosts: "client-cert-allowed-hostname",
+    allowed_uris: "client-cert-allowed-uri",
+    user: Some("client-cert-user"),
 };
 
 const PEER: TlsFlagNames = TlsFlagNames {
@@ -53,6 +57,8 @@ const PEER: TlsFlagNames = TlsFlagNames {
     revoked: "peer-crl-file",
     allowed_cn: Some("peer-cert-allowed-cn"),
     allowed_hosts: "peer-cert-allowed-hostname",
+    allowed_uris: "peer-cert-allowed-uri",
+    user: None,
 };
 
 /// Reads the TLS settings and checks them against the URLs: `https` requires a certificate, and without `https` a
@@ -84,6 +90,25 @@ pub fn tls<'u>(
     })
 }
 
+fn user_name_field(text: &str) -> Result<UserNameField, InvalidValue> {
+    match text {
+        "cn" => Ok(UserNameField::CommonName),
+        "uri" => Ok(UserNameField::Uri),
+        _ => values::expected("cn or uri"),
+    }
+}
+
+/// A wildcard only follows a slash of the path, so that `spiffe://a/*` cannot admit `spiffe://a.evil/`.
+fn uri_patterns(text: &str) -> Result<Vec<String>, InvalidValue> {
+    let is_valid = |pattern: &String| {
+        let fixed = pattern.strip_suffix("/*").unwrap_or(pattern);
+        !fixed.contains('*') && fixed.split_once("://").is_some_and(|(_, rest)| !rest.is_empty())
+    };
+    Some(split_list(text))
+        .filter(|patterns| patterns.iter().all(is_valid))
+        .map_or_else(|| values::expected("URIs like spiffe://example.org/holdfast, or with /* at the end"), Ok)
+}
+
 struct Port<'r> {
     reader: &'r FlagReader<'r>,
     names: &'r TlsFlagNames,
@@ -104,7 +129,11 @@ impl Port<'_> {
             trusted_ca_file,
         };
         if port.trusted_ca_file.is_none() {
-            let needs = [(names.revoked, port.crl_file.is_some()), (names.allowed_hosts, !is_all(&port.allowed_names))];
+            let needs = [
+                (names.revoked, port.crl_file.is_some()),
+                (names.allowed_uris, matches!(port.allowed_names, AllowedCertNames::Uris(_))),
+                (names.allowed_hosts, !is_all(&port.allowed_names)),
+            ];
             if let Some((name, _)) = needs.iter().find(|(_, is_given)| *is_given) {
                 return Err(ConfigError::Conflict(format!(
                     "--{name} has no effect: no client certificates are requested; set --{}",
@@ -150,8 +179,15 @@ impl Port<'_> {
 
     /// As in etcd, trusted CAs alone enable client certificates.
     fn clients(&self, has_authorities: bool) -> Result<ClientCertPolicy, ConfigError> {
+        let field = |name| self.reader.read(name, "cn", user_name_field);
+        let field = self.names.user.map_or(Ok(UserNameField::CommonName), field)?;
         match (self.reader.read(self.names.auth, "false", values::switch)?, has_authorities) {
-            (Switch::On, true) => Ok(ClientCertPolicy::RequiredAsUserName),
+            (Switch::On, true) => Ok(ClientCertPolicy::RequiredAsUserName(field)),
+            (Switch::Off, _) if field == UserNameField::Uri => Err(ConfigError::Conflict(format!(
+                "--{} has no effect: certificates name no user; set --{}",
+                self.names.user.unwrap_or_default(),
+                self.names.auth
+            ))),
             (Switch::Off, true) => Ok(ClientCertPolicy::Required),
             (Switch::Off, false) => Ok(ClientCertPolicy::NotRequested),
             (Switch::On, false) => Err(ConfigError::Conflict(format!(
@@ -165,15 +201,18 @@ impl Port<'_> {
         let list = |name: &str| self.reader.read(name, "", |text| Ok(split_list(text)));
         let names = self.names.allowed_cn.map_or_else(|| Ok(Vec::new()), list)?;
         let hosts = list(self.names.allowed_hosts)?;
-        match (names.is_empty(), hosts.is_empty()) {
-            (true, true) => Ok(AllowedCertNames::All),
-            (false, true) => Ok(AllowedCertNames::CommonNames(names)),
-            (true, false) => Ok(AllowedCertNames::Hosts(hosts)),
-            (false, false) => Err(ConfigError::Conflict(format!(
-                "--{} and --{} exclude each other",
-                self.names.allowed_cn.unwrap_or_default(),
-                self.names.allowed_hosts
-            ))),
+        let uris = self.reader.read(self.names.allowed_uris, "", uri_patterns)?;
+        let lists = [
+            (self.names.allowed_cn.unwrap_or_default(), names.is_empty(), AllowedCertNames::CommonNames(names)),
+            (self.names.allowed_hosts, hosts.is_empty(), AllowedCertNames::Hosts(hosts)),
+            (self.names.allowed_uris, uris.is_empty(), AllowedCertNames::Uris(uris)),
+        ];
+        let mut given = lists.into_iter().filter(|(_, is_empty, _)| !is_empty);
+        match (given.next(), given.next()) {
+            (Some((one, ..)), Some((other, ..))) => {
+                Err(ConfigError::Conflict(format!("--{one} and --{other} exclude each other")))
+            }
+            (first, _) => Ok(first.map_or(AllowedCertNames::All, |(_, _, allowed)| allowed)),
         }
     }
 

@@ -39,8 +39,8 @@ pub struct ImportSummary {
     pub leases: u64,
 }
 
-/// The state must be empty.
-pub fn import(file: &SnapshotReader, engine: &dyn Engine) -> Result<ImportSummary, ImportError> {
+/// The state must be empty. The caller raises it to `level`, whose format its events get.
+pub fn import(file: &SnapshotReader, engine: &dyn Engine, level: FeatureLevel) -> Result<ImportSummary, ImportError> {
     let leases = file.leases()?;
     let mut newest = Revision::FIRST;
     let mut pending = Vec::new();
@@ -54,12 +54,12 @@ pub fn import(file: &SnapshotReader, engine: &dyn Engine) -> Result<ImportSummar
         pending_bytes += event.kv.key.len() + event.kv.value.len();
         pending.push(event);
         if pending.len() >= STEP_EVENTS || pending_bytes >= STEP_BYTES {
-            write_events(engine, &leases, &std::mem::take(&mut pending))?;
+            write_events(engine, level, &leases, &std::mem::take(&mut pending))?;
             pending_bytes = 0;
         }
         Ok(())
     })?;
-    write_events(engine, &leases, &pending)?;
+    write_events(engine, level, &leases, &pending)?;
     let compacted = file.compacted()?;
     newest = newest.max(compacted.unwrap_or(newest));
     let view = engine.view();
@@ -80,13 +80,15 @@ pub fn import(file: &SnapshotReader, engine: &dyn Engine) -> Result<ImportSummar
 
 fn write_events(
     engine: &dyn Engine,
+    level: FeatureLevel,
     leases: &BTreeMap<LeaseId, i64>,
     events: &[SnapshotEvent],
 ) -> Result<(), ImportError> {
     let view = engine.view();
     let mut overlay = Overlay::new(&*view);
     for SnapshotEvent { rev, kind, kv } in events {
-        let previous = mvcc::import_event(&mut overlay, *rev, *kind, kv)?;
+        let unknown_author = (level >= FeatureLevel::AUTHORS).then_some(&[][..]);
+        let previous = mvcc::import_event(&mut overlay, *rev, *kind, kv, unknown_author)?;
         if let Some(lease) = previous.and_then(|previous| previous.lease) {
             overlay.delete(Column::LeaseKey, lease::attachment(lease, &kv.key));
         }

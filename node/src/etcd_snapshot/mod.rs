@@ -10,12 +10,14 @@
 
 mod bbolt_reader;
 mod bbolt_writer;
+mod encrypted;
 pub mod import;
 mod reader;
 mod temporary_checkpoint;
 mod writer;
 
 pub use bbolt_reader::BoltError;
+pub use encrypted::is_encrypted;
 pub use import::{ImportError, ImportSummary, import};
 pub use reader::{DigestCheck, SnapshotError, SnapshotReader, Summary};
 pub use temporary_checkpoint::{OpenCheckpoint, TemporaryCheckpoint};

@@ -7,9 +7,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use holdfast_base::env::{Disk, DiskFile, OpenMode};
 use holdfast_base::types::{LeaseId, Revision};
+use holdfast_proto::encryption::Key;
 use holdfast_proto::{authpb, mvccpb};
 use holdfast_store::auth::AuthState;
 use holdfast_store::mvcc::{EventKind, EventRevision};
@@ -17,6 +19,7 @@ use prost::Message;
 use sha2::{Digest as _, Sha256};
 
 use super::bbolt_reader::{BoltError, BoltFile, BucketRoot, Visit};
+use super::encrypted::{DecryptedFile, is_encrypted};
 use super::writer::LeaseRow;
 
 /// Unit of database sizes.
@@ -37,6 +40,10 @@ pub enum DigestCheck {
 pub enum SnapshotError {
     #[error("{path}: {source}")]
     Io { path: PathBuf, source: io::Error },
+    #[error("snapshot is encrypted: {path}; give its key with --encryption-key-file")]
+    NoKey { path: PathBuf },
+    #[error("snapshot is not encrypted: {path}; leave out the key if you trust the file")]
+    NotEncrypted { path: PathBuf },
     #[error("snapshot truncated: {path}, {bytes} bytes; save or copy it again")]
     Truncated { path: PathBuf, bytes: u64 },
     #[error("snapshot digest missing: {path}; for a file copied from a data directory, use --skip-hash-check")]
@@ -81,9 +88,25 @@ pub struct Summary {
 
 impl SnapshotReader {
     pub fn open(disk: &dyn Disk, path: &Path, check: DigestCheck) -> Result<Self, SnapshotError> {
+        Self::open_with_keys(disk, path, check, &[])
+    }
+
+    /// With any key, the file must be encrypted with one of them.
+    pub fn open_with_keys(
+        disk: &dyn Disk,
+        path: &Path,
+        check: DigestCheck,
+        keys: &[Key],
+    ) -> Result<Self, SnapshotError> {
         let in_io = |source| SnapshotError::Io { path: path.to_owned(), source };
         let in_bolt = |source| SnapshotError::Bolt { path: path.to_owned(), source };
         let file = disk.open(path, OpenMode::Read).map_err(in_io)?;
+        let file: Arc<dyn DiskFile> = match (is_encrypted(disk, path), keys) {
+            (false, []) => file,
+            (false, _) => return Err(SnapshotError::NotEncrypted { path: path.to_owned() }),
+            (true, []) => return Err(SnapshotError::NoKey { path: path.to_owned() }),
+            (true, _) => Arc::new(DecryptedFile::open(file, keys).map_err(in_io)?),
+        };
         let bytes = file.len().map_err(in_io)?;
         let has_digest = match bytes % SECTOR_BYTES {
             0 => false,

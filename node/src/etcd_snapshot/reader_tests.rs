@@ -41,7 +41,11 @@ fn open(bytes: &[u8], check: DigestCheck) -> Result<SnapshotReader, SnapshotErro
 
 fn restored(bytes: &[u8]) -> (Arc<dyn Engine>, Result<ImportSummary, ImportError>) {
     let engine = empty_engine();
-    let imported = import(&open(bytes, DigestCheck::Required).unwrap(), engine.as_ref());
+    let imported = import(
+        &open(bytes, DigestCheck::Required).unwrap(),
+        engine.as_ref(),
+        holdfast_base::types::FeatureLevel::FIRST,
+    );
     (engine, imported)
 }
 

@@ -27,6 +27,7 @@ use std::ops::ControlFlow;
 use bytes::{Bytes, BytesMut};
 use holdfast_base::env::DiskFile;
 use holdfast_base::types::Revision;
+use holdfast_proto::encryption::{FileEncryptor, Key};
 use holdfast_proto::peer::Membership;
 use holdfast_store::auth::{self, AuthState};
 use holdfast_store::mvcc::{self, Event, EventKind, EventRevision, ReadError, RevisionBounds};
@@ -99,15 +100,20 @@ impl SnapshotWriter {
     }
 
     /// Writes the whole file, with its digest.
-    pub fn write_to(&self, view: &dyn View, file: &dyn DiskFile) -> io::Result<()> {
-        let (mut hasher, mut offset) = (Sha256::new(), 0);
+    pub fn write_to(&self, view: &dyn View, file: &dyn DiskFile, key: Option<&Key>) -> io::Result<()> {
+        let (mut hasher, mut encryptor, mut offset) = (Sha256::new(), key.map(FileEncryptor::new), 0);
+        let mut write = |plain: &[u8]| {
+            let encrypted = encryptor.as_mut().map(|encryptor| encryptor.push(plain));
+            let stored = encrypted.as_deref().unwrap_or(plain);
+            file.write_all_at(stored, offset).map(|()| offset += stored.len() as u64)
+        };
         for number in 0.. {
             let Some(chunk) = self.chunk(view, number).map_err(io::Error::other)? else { break };
             hasher.update(&chunk);
-            file.write_all_at(&chunk, offset)?;
-            offset += chunk.len() as u64;
+            write(&chunk)?;
         }
-        file.write_all_at(&hasher.finalize(), offset)
+        write(&hasher.finalize())?;
+        encryptor.map_or(Ok(()), |encryptor| file.write_all_at(&encryptor.finish(), offset))
     }
 
     /// Counts from 0. `None` after the last chunk.

@@ -16,6 +16,7 @@ const MAINTENANCE: &str = "etcdserverpb.Maintenance";
 const AUTH: &str = "etcdserverpb.Auth";
 const LOCK: &str = "v3lockpb.Lock";
 const ELECTION: &str = "v3electionpb.Election";
+const INSPECT: &str = "holdfast.v1.Inspect";
 
 /// Methods missing from the schema return `Unimplemented`.
 const ROWS: &[Row] = &[
@@ -76,6 +77,15 @@ const ROWS: &[Row] = &[
     ("/v3/holdfast/traffic", "holdfast.v1.Operations", "Traffic"),
     ("/v3/holdfast/scrub", "holdfast.v1.Scrub", "Last"),
     ("/v3/holdfast/backup", "holdfast.v1.Backup", "Status"),
+    ("/v3/holdfast/backup/list", "holdfast.v1.Backup", "List"),
+    ("/v3/holdfast/find-revision", "holdfast.v1.Backup", "FindRevision"),
+    ("/v3/holdfast/list", INSPECT, "List"),
+    ("/v3/holdfast/usage", INSPECT, "Usage"),
+    ("/v3/holdfast/history", INSPECT, "History"),
+    ("/v3/holdfast/diff", INSPECT, "Diff"),
+    ("/v3/holdfast/locks", INSPECT, "Locks"),
+    ("/v3/holdfast/leases", INSPECT, "Leases"),
+    ("/v3/holdfast/load", INSPECT, "Load"),
 ];
 
 #[derive(Clone, Debug)]

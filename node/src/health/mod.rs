@@ -19,7 +19,9 @@ mod hello;
 mod upstreams;
 mod view;
 
-pub use detectors::space::{ENOUGH_BYTES, QUOTA_PERCENT_ENOUGH, SpaceLevel, SpaceStatus, is_above_quota};
+pub use detectors::space::{
+    ENOUGH_BYTES, QUOTA_PERCENT_ENOUGH, SpaceLevel, SpaceStatus, is_above_quota, is_nearly_full,
+};
 pub use detectors::{removal::run as run_removal, run as run_detectors};
 pub use diagnosis::availability::{Assessment, Availability, ZoneStatus};
 pub use diagnosis::problem::{Problem, Remedy};

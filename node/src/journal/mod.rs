@@ -22,7 +22,7 @@ use holdfast_proto::peer::{JournalCursor, NewEventsResponse};
 use holdfast_proto::v1::{Event, EventField};
 use parking_lot::Mutex;
 
-pub use monitor::Monitor;
+pub use monitor::{Call, LoadSampler, Monitor};
 pub use settings::record_changed_settings;
 
 use holdfast_base::env::{Disk, Output, Priority};

@@ -80,8 +80,8 @@ impl Dialer {
 /// From the client's verified certificate. An extension of each request; absent without TLS or certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientCertificate {
-    /// The subject's common name; empty if the certificate has none.
-    pub common_name: String,
+    /// Its common name or its URI, by `--client-cert-user`. Empty if it has none.
+    pub user_name: String,
 }
 
 /// Settings of a served port.

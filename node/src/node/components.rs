@@ -68,7 +68,7 @@ fn start_health_and_requests(components: &Components) {
 }
 
 fn start_control(components: &Components, settings: &Settings) {
-    let Components { member, leadership, membership, compaction, space, .. } = components;
+    let Components { member, reads, leadership, membership, compaction, space, .. } = components;
     let halt = member.halt();
     halt.supervise("leadership", leadership.clone().run());
     halt.supervise("membership-monitor", membership::status_log::run_status_log(membership.clone()));
@@ -81,6 +81,7 @@ fn start_control(components: &Components, settings: &Settings) {
     halt.supervise("disk-space", space::run(space.clone()));
     halt.supervise("space-alarm", space::alarm::run(space.clone()));
     halt.supervise("space-reclaim", space::run_space_recovery(space.clone()));
+    halt.supervise("largest-prefixes", space::largest_prefixes::run(space.clone(), reads.clone()));
     halt.supervise("checkpoint-renewal", space::pinned_files::run(space.clone()));
     halt.supervise("history-rewrite", space::history_rewrite::run(space.clone()));
     halt.supervise("mvcc-gc", compaction::run_gc(compaction.clone()));

@@ -9,7 +9,7 @@ use holdfast_base::env::{Disk, Halt};
 use holdfast_base::rt::Tracer;
 use holdfast_store::storage::EngineFactory;
 
-use crate::archive::ObjectStoreFactory;
+use crate::archive::{ArchiveStore, ObjectStoreFactory, StoreLocation};
 use crate::journal::Journal;
 
 /// The disk, storage engine and halt of one node. Time and tasks come from [`holdfast_base::rt`].
@@ -23,6 +23,12 @@ pub struct Io {
     pub journal: Option<Journal>,
     /// `None` unless the process exports spans.
     pub tracer: Option<Tracer>,
+}
+
+impl Io {
+    pub fn open_archive(&self, location: &StoreLocation) -> ArchiveStore {
+        ArchiveStore::new(self.object_stores.open(location), &location.keys, &self.disk)
+    }
 }
 
 #[cfg(not(madsim))]

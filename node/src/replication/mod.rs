@@ -35,7 +35,7 @@ use parking_lot::Mutex;
 pub use self::follower::due_before;
 pub use self::migration::{MigrationError, Migrator, MigratorDeps};
 use crate::archive::{
-    Archive, ArchiveError, Archiver, ObjectStore, ObjectStoreFactory, Scratch, StoreAccess, check_url,
+    Archive, ArchiveError, ArchiveStore, Archiver, ObjectStoreFactory, Scratch, StoreAccess, check_url,
 };
 use crate::member::{Deadline, Member, RequestError};
 use crate::requests::Writes;
@@ -60,7 +60,7 @@ pub struct ReplicatorDeps {
 pub struct Replicator {
     deps: ReplicatorDeps,
     /// By their URLs.
-    stores: Mutex<BTreeMap<String, Arc<dyn ObjectStore>>>,
+    stores: Mutex<BTreeMap<String, ArchiveStore>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -138,8 +138,11 @@ impl Replicator {
         if stores.len() >= STORES_MAX {
             stores.clear();
         }
-        let store = stores.entry(url).or_insert_with_key(|url| self.deps.stores.open(&self.deps.access.location(url)));
-        Ok(Archive::new(Arc::clone(store), &cluster.timeline).without_retries())
+        let store = stores.entry(url).or_insert_with_key(|url| {
+            let location = self.deps.access.location(url);
+            ArchiveStore::new(self.deps.stores.open(&location), &location.keys, self.member().disk())
+        });
+        Ok(Archive::new(store, &cluster.timeline).without_retries())
     }
 
     async fn propose(&self, epoch: u64, change: Change, deadline: Deadline) -> Result<(), ReplicationError> {

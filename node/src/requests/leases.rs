@@ -151,38 +151,33 @@ impl Leases {
         }
     }
 
-    pub async fn lease_remaining(&self, id: LeaseId, deadline: Deadline) -> Result<Option<LeaseTtl>, RequestError> {
+    /// `None` for missing leases. At least for the first one: a leader of an earlier version answers only for that.
+    pub async fn remaining(&self, ids: &[LeaseId], deadline: Deadline) -> Result<Vec<Option<LeaseTtl>>, RequestError> {
+        let remote = |leader: MemberId| async move {
+            self.member.check_primary()?;
+            let (envelope, mut ids) = (Some(self.member.peers().envelope(leader.0)), ids.iter().map(|id| id.0));
+            let lease_id = ids.next().unwrap_or_default();
+            let request = peer::LeaseRemainingRequest { envelope, lease_id, more_lease_ids: ids.collect() };
+            let answer = self.member.client_of(leader)?.lease_remaining(with_timeout(request, deadline)).await;
+            let first = answer.map_err(|status| self.retryable_error(leader, &status))?.into_inner();
+            let to_ttl = |it: &peer::LeaseRemainingResponse| {
+                (it.granted > 0).then_some(LeaseTtl { remaining_s: it.remaining, granted_s: it.granted })
+            };
+            Ok(std::iter::once(&first).chain(&first.more).map(to_ttl).collect())
+        };
         self.member
-            .run_on_leader(
-                deadline,
-                WhenReplaced::Retry,
-                || self.lease_remaining_as_leader(id, deadline),
-                |leader| async move {
-                    self.member.check_primary()?;
-                    let request = peer::LeaseRemainingRequest {
-                        envelope: Some(self.member.peers().envelope(leader.0)),
-                        lease_id: id.0,
-                    };
-                    let mut client = self.member.client_of(leader)?;
-                    let answer = client
-                        .lease_remaining(with_timeout(request, deadline))
-                        .await
-                        .map_err(|s| self.retryable_error(leader, &s))?;
-                    let answer = answer.into_inner();
-                    Ok((answer.granted > 0)
-                        .then_some(LeaseTtl { remaining_s: answer.remaining, granted_s: answer.granted }))
-                },
-            )
+            .run_on_leader(deadline, WhenReplaced::Retry, || self.remaining_as_leader(ids, deadline), remote)
             .await
     }
 
-    pub async fn lease_remaining_as_leader(
+    pub async fn remaining_as_leader(
         &self,
-        id: LeaseId,
+        ids: &[LeaseId],
         deadline: Deadline,
-    ) -> Result<Option<LeaseTtl>, RequestError> {
-        self.confirm_leadership(&[id], deadline).await?;
-        remaining_in(&self.table(), id, self.member.uptime())
+    ) -> Result<Vec<Option<LeaseTtl>>, RequestError> {
+        self.confirm_leadership(ids, deadline).await?;
+        let (table, now) = (self.table(), self.member.uptime());
+        ids.iter().map(|id| remaining_in(&table, *id, now)).collect()
     }
 
     /// Retrying is safe, as renewals and queries are idempotent.

@@ -26,7 +26,7 @@ const LAYERS: [Layer; 12] = [
         why: "this layer interprets rows with plain functions of a view, testable without a node",
     },
     Layer {
-        modules: &["state", "watch"],
+        modules: &["state", "watch", "inspect"],
         why: "this layer applies entries and selects events: the result must be equal on all replicas and in a restore",
     },
     Layer {

@@ -4,7 +4,12 @@ use crate::cli::Cli;
 use crate::commands::Command;
 use crate::commands::access::auth::{AuthCommand, RoleCommand, UserCommand};
 use crate::commands::coordination::lease::LeaseCommand;
+use crate::commands::coordination::locks::LocksArgs;
 use crate::commands::health::alarm::AlarmCommand;
+use crate::commands::inspect::diff::DiffArgs;
+use crate::commands::inspect::du::DuArgs;
+use crate::commands::inspect::history::HistoryArgs;
+use crate::commands::inspect::ls::LsArgs;
 use crate::commands::members::member::MemberCommand;
 use crate::failure::Advice;
 
@@ -18,7 +23,19 @@ const ROLES: &str = "`role list` and `role get` show whether the change was made
 
 impl Advice {
     pub(crate) fn of(Cli { globals, command, .. }: &Cli) -> Self {
-        let may_read_locally = matches!(command, Command::Get(args) if args.consistency == "l");
+        let may_read_locally = match command {
+            Command::Get(args) => args.consistency == "l",
+            Command::Ls(LsArgs { level, .. }) | Command::Du(DuArgs { level, .. }) => {
+                !level.consistency.is_serializable()
+            }
+            Command::History(HistoryArgs { consistency, .. }) | Command::Diff(DiffArgs { consistency, .. }) => {
+                !consistency.is_serializable()
+            }
+            Command::Locks(LocksArgs { consistency, .. }) | Command::Lease(LeaseCommand::List(consistency)) => {
+                !consistency.is_serializable()
+            }
+            _ => false,
+        };
         let after_unknown_outcome = if globals.request.has_key() { SAME_KEY } else { after_unknown_outcome(command) };
         Self { after_unknown_outcome, may_read_locally }
     }
@@ -35,7 +52,7 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
         Command::Lease(lease) => match lease {
             LeaseCommand::Grant { .. } => "repeat the command: without keep-alives, the first lease expires",
             LeaseCommand::Revoke { .. } | LeaseCommand::KeepAlive { .. } => REPEAT,
-            LeaseCommand::Timetolive { .. } | LeaseCommand::List => "",
+            LeaseCommand::Timetolive { .. } | LeaseCommand::List(_) => "",
         },
         Command::Member(MemberCommand::List) => "",
         Command::Member(MemberCommand::Decommission { .. }) => REPEAT,
@@ -47,12 +64,18 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
         Command::User(_) => USERS,
         Command::Role(RoleCommand::Get { .. } | RoleCommand::List) => "",
         Command::Role(_) => ROLES,
-        Command::Restore(_) => "repeat the command: it writes only what still differs",
+        Command::Restore(_) | Command::Import(_) => "repeat the command: it writes only what still differs",
         Command::Replication(_) => "`replication status` shows the role; the command is safe to repeat",
         Command::Migrate(_) => "`migrate status` shows the phase; the command is safe to repeat",
         Command::MoveLeader(_) => "`topology` shows the leader",
         Command::Get(_)
         | Command::Watch(_)
+        | Command::Ls(_)
+        | Command::Du(_)
+        | Command::History(_)
+        | Command::Diff(_)
+        | Command::Top(_)
+        | Command::Locks(_)
         | Command::Endpoint(_)
         | Command::Status(_)
         | Command::Topology
@@ -66,6 +89,7 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
         | Command::Scrub(_)
         | Command::Alarm(AlarmCommand::List)
         | Command::Snapshot(_)
+        | Command::Export(_)
         | Command::Backup(_)
         | Command::Outbox(_)
         | Command::Version => "",

@@ -16,17 +16,33 @@ Exit codes:
   128     Invalid arguments";
 
 /// The groups in the order of the help text, with at least one example for each command.
-const GROUPS: [(&str, &[&str]); 8] = [
+const GROUPS: [(&str, &[&str]); 9] = [
     (
         "Keys",
         &[
             "put app/mode blue",
             "put services/web/n1 10.0.0.1:80 --lease 694d7f2a8c1b0e05",
+            "put codes/ann 4711 --ttl 30s",
             "get app/mode",
+            "get app/mode --at 2h",
             "get --prefix app/ --keys-only",
             "del --prefix tmp/",
             "txn --interactive",
             "watch --prefix app/",
+        ],
+    ),
+    (
+        "Seeing inside",
+        &[
+            "ls app/",
+            "du",
+            "du /registry/ --limit 5",
+            "history app/mode",
+            "history app/mode --from 2d --keys-only",
+            "diff app/ --from 15m",
+            "diff app/ --from 2026-12-24T14:31:00Z --to 2026-12-24T14:40:00Z --keys-only",
+            "top",
+            "top /registry/ --by bytes --period 15m --once",
         ],
     ),
     (
@@ -40,6 +56,8 @@ const GROUPS: [(&str, &[&str]); 8] = [
             "lock nightly-report ./report.sh",
             "elect scheduler host-a",
             "elect scheduler --listen",
+            "locks",
+            "locks nightly-report --waiters",
         ],
     ),
     (
@@ -89,8 +107,17 @@ const GROUPS: [(&str, &[&str]); 8] = [
             "backup now",
             "backup prune --dry-run",
             "backup doctor",
+            "backup keys list",
+            "backup keys add offline.key",
+            "backup keys rotate --with offline.key",
+            "backup keys remove 5c1f0e9ab2d47c30 --with offline.key",
             "backup drill",
             "restore --prefix app/ --to 2026-12-24T14:31:00Z --dry-run",
+            "export app/ app.jsonl",
+            "export app/ app.jsonl --resume --rate 1MiB",
+            "export app/ --at 5m",
+            "import app.jsonl",
+            "import app.jsonl --to-prefix staging/app/ --overwrite --dry-run",
             "replication status",
             "replication switchover --endpoints east-1:2379,east-2:2379 --to west-1:2379,west-2:2379",
             "replication demote --endpoints east-1:2379 --to west-1:2379",
@@ -100,6 +127,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
             "replication lost-writes -w json",
             "snapshot save backup.db --endpoints 127.0.0.1:2379",
             "compaction 1200",
+            "compaction 10m",
             "defrag --cluster",
         ],
     ),

@@ -10,6 +10,7 @@
 pub(crate) mod access;
 pub(crate) mod coordination;
 pub(crate) mod health;
+pub(crate) mod inspect;
 pub(crate) mod keys;
 mod manual;
 pub(crate) mod members;
@@ -21,10 +22,12 @@ use std::path::PathBuf;
 use clap::Subcommand;
 
 use self::access::{auth, policy};
-use self::coordination::{lease, lock};
+use self::coordination::{lease, lock, locks};
 use self::health::{alarm, endpoint, events, probe, scrub, status, topology};
+use self::inspect::{diff, du, history, ls, top};
 use self::keys::{del, get, put, txn, watch};
 use self::members::{gameday, init, kubernetes, member, move_leader, upgrade, wait};
+use self::storage::copy::{export, import};
 use self::storage::{backup, compaction, defrag, migrate, replication, restore, snapshot};
 use crate::failure::Failure;
 use crate::output;
@@ -47,6 +50,20 @@ pub(crate) enum Command {
     Txn(txn::TxnArgs),
     /// Watches a key or a range of keys until interrupted
     Watch(watch::WatchArgs),
+    /// Lists the keys and prefixes of one level
+    Ls(ls::LsArgs),
+    /// Shows what fills the store: keys, size and history by prefix, largest first
+    #[command(after_help = du::HELP)]
+    Du(du::DuArgs),
+    /// Shows who has changed a key, when, and from what
+    #[command(after_help = history::HELP)]
+    History(history::HistoryArgs),
+    /// Shows what has changed below a prefix since a time or revision
+    #[command(after_help = diff::HELP)]
+    Diff(diff::DiffArgs),
+    /// Shows who loads the cluster: prefixes, users, clients, lagging watchers, slow requests
+    #[command(after_help = top::HELP)]
+    Top(top::TopArgs),
     /// Leases: grant, revoke, timetolive, list, keep-alive
     #[command(subcommand)]
     Lease(lease::LeaseCommand),
@@ -55,6 +72,9 @@ pub(crate) enum Command {
     Lock(lock::LockArgs),
     /// Campaigns in an election and leads until interrupted, or shows the leader
     Elect(lock::ElectArgs),
+    /// Lists locks and elections with their holders and waiters
+    #[command(after_help = locks::HELP)]
+    Locks(locks::LocksArgs),
     /// Creates a cluster from empty members that were started with --join: new, restored, or a secondary
     #[command(after_help = init::HELP)]
     Init(init::InitArgs),
@@ -103,7 +123,7 @@ pub(crate) enum Command {
     /// What the pods of the Helm chart run: reconcile, secrets, zone
     #[command(subcommand)]
     Kubernetes(kubernetes::KubernetesCommand),
-    /// Compacts the history before a revision
+    /// Compacts the history before a revision or a time
     Compaction(compaction::CompactionArgs),
     /// Defragments members: returns free space to the file system
     Defrag(ClusterArgs),
@@ -119,6 +139,12 @@ pub(crate) enum Command {
     /// Brings the keys of a prefix back to an earlier time or revision, in the running cluster
     #[command(after_help = restore::HELP)]
     Restore(restore::RestoreArgs),
+    /// Writes the keys of a prefix as JSON lines, all from one revision
+    #[command(after_help = export::HELP)]
+    Export(export::ExportArgs),
+    /// Puts the keys of an export, or of other JSON lines
+    #[command(after_help = import::HELP)]
+    Import(import::ImportArgs),
     /// Secondary clusters: status, switchover, demote, promote, lost-writes
     #[command(subcommand)]
     Replication(replication::ReplicationCommand),
@@ -166,9 +192,15 @@ pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), F
         Command::Compaction(args) => compaction::compaction(session, args).await,
         Command::Txn(args) => txn::txn(session, args).await,
         Command::Watch(args) => watch::watch(session, args).await,
+        Command::Ls(args) => ls::ls(session, args).await,
+        Command::Du(args) => du::du(session, args).await,
+        Command::History(args) => history::history(session, args).await,
+        Command::Diff(args) => diff::diff(session, args).await,
+        Command::Top(args) => top::top(session, args).await,
         Command::Lease(command) => lease::lease(session, command).await,
         Command::Lock(args) => lock::lock(session, args).await,
         Command::Elect(args) => lock::elect(session, args).await,
+        Command::Locks(args) => locks::locks(session, args).await,
         Command::Init(args) => init::init(session, &args).await,
         Command::Member(command) => member::member(session, command).await,
         Command::Endpoint(args) => endpoint::endpoint(session, args).await,
@@ -195,6 +227,8 @@ pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), F
         Command::Snapshot(command) => snapshot::snapshot(session, command).await,
         Command::Backup(command) => backup::backup(session, command).await,
         Command::Restore(args) => restore::restore(session, args).await,
+        Command::Export(args) => export::export(session, args).await,
+        Command::Import(args) => import::import(session, args).await,
         Command::Replication(command) => replication::replication(session, command).await,
         Command::Migrate(command) => migrate::migrate(session, command).await,
         Command::MoveLeader(args) => move_leader::move_leader(session, args).await,

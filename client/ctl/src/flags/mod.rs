@@ -2,6 +2,7 @@
 //!
 //! This folder knows no command. Flags are named as in etcdctl where it has the same feature.
 
+pub(crate) mod point;
 mod request;
 mod tls;
 pub(crate) mod values;
@@ -33,7 +34,8 @@ pub(crate) struct Globals {
     /// Timeout for setting up a connection
     #[arg(long, global = true, default_value = "2s", value_parser = go::parse_duration)]
     dial_timeout: Duration,
-    /// Timeout for a command, except watches, keep-alives, locks, elections, snapshots, backups, scrubs and defrag
+    /// Timeout for a command, except watches, keep-alives, locks, elections, snapshots, backups, scrubs, defrag, and
+    /// the scans of ls, du and diff
     #[arg(long, global = true, default_value = "5s", value_parser = go::parse_duration)]
     command_timeout: Duration,
     /// User, as user or user:password [env: also ETCDCTL_USER]

@@ -21,6 +21,20 @@ pub(crate) struct RangeArgs {
     pub(crate) from_key: bool,
 }
 
+/// Whether a read needs a quorum.
+#[derive(Debug, Args)]
+pub(crate) struct ConsistencyArgs {
+    /// l: linearizable, confirmed by a quorum; s: serializable, from the member's own state
+    #[arg(long, default_value = "l", value_parser = ["l", "s"], hide_possible_values = true)]
+    consistency: String,
+}
+
+impl ConsistencyArgs {
+    pub(crate) fn is_serializable(&self) -> bool {
+        self.consistency == "s"
+    }
+}
+
 pub(crate) fn check_range(range: &RangeArgs) -> Result<(), Failure> {
     if range.prefix && range.from_key {
         return Err(Failure::args("`--prefix` and `--from-key` cannot be set at the same time, choose one"));
@@ -37,7 +51,8 @@ pub(crate) fn bytes(argument: OsString) -> Vec<u8> {
     argument.into_vec()
 }
 
-/// Parses a lease ID in hexadecimal.
+/// Parses a lease ID in hexadecimal. A negative one has a sign, or is in two's complement, as it is printed.
 pub(crate) fn lease_id(typed: &str) -> Result<i64, Failure> {
-    i64::from_str_radix(typed, 16).map_err(|_| Failure::args(format!("bad lease ID {typed:?}, expecting ID in Hex")))
+    let id = i64::from_str_radix(typed, 16).or_else(|_| u64::from_str_radix(typed, 16).map(u64::cast_signed));
+    id.map_err(|_| Failure::args(format!("bad lease ID {typed:?}, expecting ID in Hex")))
 }

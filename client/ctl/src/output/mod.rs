@@ -10,6 +10,7 @@
 //! what several commands print is here. Scripts parse the simple and JSON formats, so they must stay stable.
 
 pub(crate) mod age;
+pub(crate) mod author;
 pub(crate) mod go;
 pub(crate) mod json;
 pub(crate) mod keys;
@@ -118,7 +119,7 @@ pub(crate) fn line(text: &str) -> Result<(), Failure> {
     write(format!("{text}\n").as_bytes())
 }
 
-fn write(text: &[u8]) -> Result<(), Failure> {
+pub(crate) fn write(text: &[u8]) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     out.write_all(text).and_then(|()| out.flush()).map_err(|error| Failure::answer(&error))
 }

@@ -5,6 +5,7 @@
 mod cluster;
 #[path = "../../../../jepsen-style-tests/src/testbed/process/command.rs"]
 mod command;
+mod copy;
 mod etcdctl;
 mod every_command;
 mod members;

@@ -7,8 +7,10 @@
 //!   keys now              all pages at one revision                            /
 //! ```
 //!
-//! Both sides are read in pages and in key order, so memory is limited whatever the size of the prefix.
+//! Both sides are read in pages and in key order, so memory is limited whatever the size of the prefix. `copy` has the
+//! same reads and writes for an export and an import.
 
+pub(crate) mod copy;
 mod pages;
 mod write;
 
@@ -19,7 +21,7 @@ use holdfast_proto::mvccpb::KeyValue;
 use holdfast_proto::v1::{BackupProgress, RestoreTarget};
 
 use self::pages::Pages;
-use self::write::Writer;
+use self::write::{WriteRules, Writer};
 use crate::{Client, Error};
 
 /// What to restore, and how to treat keys that do not fit.
@@ -131,8 +133,10 @@ impl Client {
         on_event(RestoreEvent::Comparing { revision: now.revision });
         let mut summary =
             RestoreSummary { revision: then.revision, compared_revision: now.revision, ..RestoreSummary::default() };
+        let PrefixRestore { deletes_newer, drops_lost_leases, is_dry_run, .. } = *restore;
+        let rules = WriteRules { deletes_newer, drops_lost_leases, is_dry_run };
         let mut writer =
-            Writer::new(self, restore, |difference, outcome| on_event(RestoreEvent::Key(difference, outcome)));
+            Writer::new(self, rules, |difference, outcome| on_event(RestoreEvent::Key(difference, outcome)));
         loop {
             let order = match (then.peek().await?, now.peek().await?) {
                 (None, None) => break,

@@ -10,7 +10,7 @@ use holdfast_proto::v1::{ReadArchivedKeysRequest, RestoreTarget};
 use tonic::Code;
 
 use super::{PrefixRestore, RestoreEvent};
-use crate::admin::archive::Updates;
+use crate::admin::archive::{Updates, explain};
 use crate::admin::long_operation::interrupted;
 use crate::keys::range::make_prefix;
 use crate::{Client, Error};
@@ -48,28 +48,48 @@ impl Pages {
         Self { revision, client: client.clone(), source, next_key, range_end, keys: VecDeque::new(), has_more: true }
     }
 
-    /// Uses the archive only if the cluster's history does not have the target.
+    /// Call [`Pages::go_to`] before the first page.
+    pub fn of_history(client: &Client, prefix: &Bytes) -> Self {
+        Self::new(client, prefix, 0, Source::History)
+    }
+
     pub async fn of_target(
         client: &Client,
         restore: &PrefixRestore,
         on_event: &mut impl FnMut(RestoreEvent<'_>),
     ) -> Result<Self, Error> {
-        let mut pages = Self::new(client, &restore.prefix, 0, Source::History);
-        match (&restore.timeline, restore.target.point) {
-            (Some(timeline), _) => pages.open_archive(restore.target, timeline, on_event).await?,
-            (None, Some(Point::Revision(revision))) => pages.revision = revision,
-            (None, Some(Point::UnixS(unix_s))) => match client.revision_at(unix_s).await {
-                Ok(revision) => pages.revision = revision,
+        let mut pages = Self::of_history(client, &restore.prefix);
+        match &restore.timeline {
+            Some(timeline) => pages.open_archive(restore.target, timeline, on_event).await?,
+            None => pages.go_to(restore.target, on_event).await?,
+        }
+        pages.read_ahead(on_event).await
+    }
+
+    /// Sets the revision. Uses the archive only if the cluster's history does not have the target.
+    pub async fn go_to(
+        &mut self,
+        target: RestoreTarget,
+        on_event: &mut impl FnMut(RestoreEvent<'_>),
+    ) -> Result<(), Error> {
+        match target.point {
+            Some(Point::Revision(revision)) => self.revision = revision,
+            Some(Point::UnixS(unix_s)) => match self.client.revision_at(unix_s).await {
+                Ok(revision) => self.revision = revision,
                 Err(Error::Rejected { code: Code::OutOfRange, message }) => {
-                    pages.open_archive(restore.target, "", on_event).await.map_err(|error| explain(&message, error))?;
+                    self.open_archive(target, "", on_event).await.map_err(|error| explain(&message, error))?;
                 }
                 Err(error) => return Err(error),
             },
-            (None, None) => {
+            None => {
                 return Err(Error::InvalidArgument("the cluster is at `latest`; give a revision or a time".to_owned()));
             }
         }
-        pages.read_ahead(on_event).await
+        Ok(())
+    }
+
+    pub fn continue_after(&mut self, key: &[u8]) {
+        self.next_key = [key, &[0]].concat().into();
     }
 
     pub async fn of_revision(
@@ -115,6 +135,27 @@ impl Pages {
         self.keys.pop_front()
     }
 
+    /// Takes all keys that have been read, or else the next page. Only for the history of this cluster. It may be
+    /// repeated after an error.
+    pub async fn take_page(
+        &mut self,
+        on_event: &mut impl FnMut(RestoreEvent<'_>),
+    ) -> Result<Option<Vec<KeyValue>>, Error> {
+        while self.keys.is_empty() && self.has_more {
+            // A stream of the archive ends with its error. The history leads to a new one.
+            self.read_page(on_event).await.inspect_err(|_| self.source = Source::History)?;
+        }
+        Ok((!self.keys.is_empty()).then(|| self.keys.drain(..).collect()))
+    }
+
+    fn add_page(&mut self, kvs: Vec<KeyValue>, has_more: bool) {
+        if let Some(last) = kvs.last() {
+            self.continue_after(&last.key);
+        }
+        self.has_more = has_more;
+        self.keys.extend(kvs);
+    }
+
     async fn read_page(&mut self, on_event: &mut impl FnMut(RestoreEvent<'_>)) -> Result<(), Error> {
         let revision = match self.source {
             Source::History => self.revision,
@@ -137,11 +178,7 @@ impl Pages {
     async fn read_cluster(&mut self, revision: i64) -> Result<i64, Error> {
         let get = self.client.get(self.next_key.to_vec()).range(self.range_end.to_vec());
         let page = get.revision(revision).limit(PAGE_KEYS).await?;
-        if let Some(last) = page.kvs.last() {
-            self.next_key = [&last.key[..], &[0]].concat().into();
-        }
-        self.has_more = page.more;
-        self.keys.extend(page.kvs);
+        self.add_page(page.kvs, page.more);
         Ok(page.header.unwrap_or_default().revision)
     }
 
@@ -172,16 +209,8 @@ impl Pages {
             let message = "this member cannot read another timeline; upgrade it".to_owned();
             return Err(Error::Rejected { code: Code::Unimplemented, message });
         }
-        (self.revision, self.has_more) = (keys.revision, keys.more);
-        self.keys.extend(keys.kvs);
+        self.revision = keys.revision;
+        self.add_page(keys.kvs, keys.more);
         Ok(keys.warnings)
     }
-}
-
-/// Adds to an error of the archive why that was needed.
-fn explain(reason: &str, error: Error) -> Error {
-    let Error::Rejected { code, message } = error else { return error };
-    let [reason, message] = [reason, &message].map(|text| text.trim_start_matches("holdfast: "));
-    let message = if code == Code::PermissionDenied { "that needs the role root" } else { message };
-    Error::Rejected { code, message: format!("{reason}, and the archive cannot be used: {message}") }
 }

@@ -6,19 +6,27 @@ use holdfast_proto::etcdserverpb::response_op::Response;
 use holdfast_proto::etcdserverpb::{ResponseOp, TxnResponse};
 use tonic::Code;
 
-use super::{KeyDifference, KeyOutcome, PrefixRestore};
+use super::{KeyDifference, KeyOutcome};
 use crate::{AttachedKeys, Client, Compare, Delete, Error, Get, Put, Txn};
 
 /// Below the servers' default limits, which include the nested operations.
-const TRANSACTION_KEYS_MAX: usize = 120;
+pub(super) const TRANSACTION_KEYS_MAX: usize = 120;
 const TRANSACTION_BYTES_MAX: usize = 1024 * 1024;
 /// Of a transaction with an unknown outcome. The guards make a repetition safe.
 const ATTEMPTS_MAX: u32 = 3;
 const KNOWN_LEASES_MAX: usize = 100_000;
 
+/// The fields are those of [`PrefixRestore`](super::PrefixRestore).
+#[derive(Clone, Copy)]
+pub(super) struct WriteRules {
+    pub deletes_newer: bool,
+    pub drops_lost_leases: bool,
+    pub is_dry_run: bool,
+}
+
 pub(super) struct Writer<'a, F> {
     client: &'a Client,
-    restore: &'a PrefixRestore,
+    rules: WriteRules,
     report: F,
     /// With their outcome if the write succeeds.
     pending: Vec<(KeyDifference, KeyOutcome)>,
@@ -29,14 +37,14 @@ pub(super) struct Writer<'a, F> {
 }
 
 impl<'a, F: FnMut(&KeyDifference, KeyOutcome)> Writer<'a, F> {
-    pub fn new(client: &'a Client, restore: &'a PrefixRestore, report: F) -> Self {
-        Self { client, restore, report, pending: Vec::new(), pending_bytes: 0, leases: HashMap::new(), transactions: 0 }
+    pub fn new(client: &'a Client, rules: WriteRules, report: F) -> Self {
+        Self { client, rules, report, pending: Vec::new(), pending_bytes: 0, leases: HashMap::new(), transactions: 0 }
     }
 
     /// Returns false if an earlier restore has done all that can be done for the key.
     pub async fn add(&mut self, difference: KeyDifference) -> Result<bool, Error> {
         let outcome = match &difference.then {
-            None if self.restore.deletes_newer => KeyOutcome::Deleted,
+            None if self.rules.deletes_newer => KeyOutcome::Deleted,
             None => KeyOutcome::KeptNewer,
             Some(then) if then.lease == 0 || self.has_lease(then.lease).await? => KeyOutcome::Restored,
             Some(then) if difference.now.as_ref().is_some_and(|now| now.value == then.value) => return Ok(false),
@@ -59,7 +67,7 @@ impl<'a, F: FnMut(&KeyDifference, KeyOutcome)> Writer<'a, F> {
 
     /// Reports a key that must not be written, because it has changed since it was compared.
     pub fn add_changed(&mut self, difference: &KeyDifference) {
-        let is_kept = difference.then.is_none() && !self.restore.deletes_newer;
+        let is_kept = difference.then.is_none() && !self.rules.deletes_newer;
         (self.report)(difference, if is_kept { KeyOutcome::KeptNewer } else { KeyOutcome::Conflict });
     }
 
@@ -69,7 +77,7 @@ impl<'a, F: FnMut(&KeyDifference, KeyOutcome)> Writer<'a, F> {
     }
 
     fn outcome_without_lease(&self) -> KeyOutcome {
-        if self.restore.drops_lost_leases { KeyOutcome::RestoredWithoutLease } else { KeyOutcome::LeaseGone }
+        if self.rules.drops_lost_leases { KeyOutcome::RestoredWithoutLease } else { KeyOutcome::LeaseGone }
     }
 
     async fn has_lease(&mut self, id: i64) -> Result<bool, Error> {
@@ -100,14 +108,11 @@ impl<'a, F: FnMut(&KeyDifference, KeyOutcome)> Writer<'a, F> {
                 Err(error) => error,
             };
             let is_lease_gone = error.code() == Some(Code::NotFound);
-            let message = error.message();
-            if !is_lease_gone
-                && !["too large", "too many operations", "larger than max"].iter().any(|it| message.contains(it))
-            {
+            if !is_lease_gone && !is_too_large(&error) {
                 return Err(error);
             }
             match batch.as_mut_slice() {
-                [(_, outcome @ KeyOutcome::Restored)] if is_lease_gone && self.restore.drops_lost_leases => {
+                [(_, outcome @ KeyOutcome::Restored)] if is_lease_gone && self.rules.drops_lost_leases => {
                     *outcome = KeyOutcome::RestoredWithoutLease;
                     batches.push(batch);
                 }
@@ -121,7 +126,7 @@ impl<'a, F: FnMut(&KeyDifference, KeyOutcome)> Writer<'a, F> {
 
     /// Returns for each key whether it is now as wanted.
     async fn send(&self, batch: &[(KeyDifference, KeyOutcome)]) -> Result<Vec<bool>, Error> {
-        if self.restore.is_dry_run {
+        if self.rules.is_dry_run {
             return Ok(vec![true; batch.len()]);
         }
         let (mut attempt, mut earlier) = (1, None);
@@ -142,6 +147,12 @@ impl<'a, F: FnMut(&KeyDifference, KeyOutcome)> Writer<'a, F> {
             };
         Ok(batch.iter().map(is_written).collect())
     }
+}
+
+/// Whether a smaller transaction may be accepted.
+pub(super) fn is_too_large(error: &Error) -> bool {
+    let message = error.message();
+    ["too large", "too many operations", "larger than max"].iter().any(|text| message.contains(text))
 }
 
 /// The value and the lease to write; `None` for a deletion.

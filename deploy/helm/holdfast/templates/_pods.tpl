@@ -62,8 +62,13 @@ resources: {{- toYaml .Values.job.resources | nindent 2 }}
 
 {{- define "holdfast.tlsVolumes" -}}
 {{- range $volume, $certificate := include "holdfast.certificates" . | fromYaml }}
-- { name: {{ $volume }}, secret: { secretName: {{ $certificate.secret }} } }
+- { name: {{ $volume }}, secret: { secretName: {{ $certificate.secret }}, defaultMode: {{ include "holdfast.secretMode" $ }} } }
 {{- end }}
+{{- end }}
+
+{{/* 0440, or 0644 if the files would not belong to a group of the member. */}}
+{{- define "holdfast.secretMode" -}}
+{{ if (.Values.podSecurityContext | default dict).fsGroup }}288{{ else }}420{{ end }}
 {{- end }}
 
 {{/*

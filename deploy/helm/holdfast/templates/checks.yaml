@@ -35,6 +35,9 @@
     {{- fail "a secondary has the users of its primary: set auth.existingSecret with the primary's password of root" }}
   {{- end }}
 {{- end }}
+{{- if and .Values.archive.keySecret (hasKey .Values.config "archive-key-file") }}
+  {{- fail "archive.keySecret sets config.archive-key-file: remove one" }}
+{{- end }}
 {{- if and .Values.archive.optionsSecret (hasKey .Values.config "archive-options-file") }}
   {{- fail "archive.optionsSecret sets config.archive-options-file: remove one" }}
 {{- end }}

@@ -8,6 +8,9 @@
   {{- $flags = merge $flags (dict "archive-url" .url "archive-retention" .retention) -}}
   {{- if .drillSchedule }}{{ $flags = set $flags "drill-schedule" .drillSchedule }}{{ end -}}
 {{- end }}{{ end -}}
+{{- if .Values.archive.keySecret -}}
+  {{- $flags = set $flags "archive-key-file" "/etc/holdfast/archive-key/key" -}}
+{{- end -}}
 {{- if .Values.archive.optionsSecret -}}
   {{- $flags = set $flags "archive-options-file" "/etc/holdfast/archive/options" -}}
 {{- end -}}
@@ -156,6 +159,9 @@ spec:
             - { name: zone, mountPath: /run/holdfast, readOnly: true }
             {{- end }}
             {{- include "holdfast.tlsMounts" . | trim | nindent 12 }}
+            {{- if .Values.archive.keySecret }}
+            - { name: archive-key, mountPath: /etc/holdfast/archive-key, readOnly: true }
+            {{- end }}
             {{- if .Values.archive.optionsSecret }}
             - { name: archive-options, mountPath: /etc/holdfast/archive, readOnly: true }
             {{- end }}
@@ -172,8 +178,13 @@ spec:
               - downwardAPI: { items: [{ path: namespace, fieldRef: { fieldPath: metadata.namespace } }] }
         {{- end }}
         {{- include "holdfast.tlsVolumes" . | trim | nindent 8 }}
+        {{- with .Values.archive.keySecret }}
+        - name: archive-key
+          secret: { secretName: {{ . }}, defaultMode: {{ include "holdfast.secretMode" $ }}, items: [{ key: key, path: key }] }
+        {{- end }}
         {{- with .Values.archive.optionsSecret }}
-        - { name: archive-options, secret: { secretName: {{ . }}, items: [{ key: options, path: options }] } }
+        - name: archive-options
+          secret: { secretName: {{ . }}, defaultMode: {{ include "holdfast.secretMode" $ }}, items: [{ key: options, path: options }] }
         {{- end }}
         {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:

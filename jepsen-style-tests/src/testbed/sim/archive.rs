@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_base::env::FaultyDisk;
 use holdfast_node::archive::{
-    Archive, ArchiveSettings, Catalog, Progress, Restored, Retention, StoreLocation, Verified, Workspace, hash_keys,
+    Archive, ArchiveSettings, ArchiveStore, Catalog, Progress, Restored, Retention, StoreLocation, Verified, Workspace,
+    hash_keys,
 };
 use holdfast_proto::v1::{BackupStatusResponse, RestoreTarget};
 use holdfast_store::mvcc;
@@ -28,7 +29,7 @@ pub fn settings() -> ArchiveSettings {
 }
 
 pub fn settings_in(region: Region) -> ArchiveSettings {
-    ArchiveSettings::new(StoreLocation { url: region.archive_url(), options_file: None })
+    ArchiveSettings::new(StoreLocation::new(&region.archive_url()))
 }
 
 /// With periods so short that all work of an archive happens in a campaign.
@@ -70,7 +71,8 @@ impl ArchiveCopy {
         while begun.elapsed() < CATCH_UP_TIMEOUT {
             last = status(cluster, node).await;
             if let Some(status) = last.as_ref().filter(|status| status.is_restorable && status.lag_ms == 0) {
-                let archive = Archive::new(cluster.object_store().frozen(), &status.timeline);
+                let archive =
+                    Archive::new(&ArchiveStore::without_key(cluster.object_store().frozen()), &status.timeline);
                 let catalog = archive.catalog().await.map_err(|error| error.to_string())?;
                 // Retention may have raced with a base, which the next listing of a member finds.
                 if Verified::of_listing(&catalog, 0, None).latest_problem.is_none() {

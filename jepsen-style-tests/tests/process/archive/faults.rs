@@ -175,7 +175,8 @@ async fn store_without_conditional_puts_gets_advice_that_works() {
     let file = store.folder.path().join("options");
     let options = format!("AWS_ENDPOINT=http://{address}\nAWS_ALLOW_HTTP=true\nAWS_SKIP_SIGNATURE=true\n");
     std::fs::write(&file, &options).unwrap();
-    let objects = RemoteStores.open(&StoreLocation { url: "s3://bucket".to_owned(), options_file: Some(file.clone()) });
+    let objects =
+        RemoteStores.open(&StoreLocation { options_file: Some(file.clone()), ..StoreLocation::new("s3://bucket") });
     let error = objects.put("a", "".into(), PutMode::Create).await.unwrap_err().to_string();
     std::fs::write(&file, options + error.rsplit_once("set ").expect(&error).1).unwrap();
     objects.put("a", "".into(), PutMode::Create).await.expect("the advice works");

@@ -8,7 +8,7 @@ use holdfast_client::proto::v1::BackupStatusResponse;
 use holdfast_jepsen::testbed::process::{
     CommandOutput, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, holdfastctl_bin, run, until,
 };
-use holdfast_node::archive::{ObjectStore, ObjectStoreFactory as _, RemoteStores, StoreLocation};
+use holdfast_node::archive::{ArchiveStore, ObjectStore, ObjectStoreFactory as _, RemoteStores, StoreLocation};
 use tempfile::TempDir;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
@@ -26,7 +26,8 @@ impl Store {
         let mut store = Self::directory();
         if let Ok(url) = std::env::var("HOLDFAST_TEST_ARCHIVE_URL") {
             let options_file = std::env::var_os("HOLDFAST_TEST_ARCHIVE_OPTIONS").map(PathBuf::from);
-            store.location = StoreLocation { url: format!("{url}/{:x}", rand::random::<u64>()), options_file };
+            store.location =
+                StoreLocation { options_file, ..StoreLocation::new(&format!("{url}/{:x}", rand::random::<u64>())) };
         }
         store
     }
@@ -36,7 +37,7 @@ impl Store {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let dir = folder.path().join("archive");
         std::fs::create_dir(&dir).expect("a new directory");
-        Self { location: StoreLocation { url: format!("file://{}", dir.display()), options_file: None }, folder }
+        Self { location: StoreLocation::new(&format!("file://{}", dir.display())), folder }
     }
 
     pub fn dir(&self) -> PathBuf {
@@ -45,6 +46,10 @@ impl Store {
 
     pub fn open(&self) -> Arc<dyn ObjectStore> {
         RemoteStores.open(&self.location)
+    }
+
+    pub fn open_archive(&self) -> ArchiveStore {
+        ArchiveStore::without_key(self.open())
     }
 
     pub fn spec(&self, members: usize) -> ProcessClusterSpec {

@@ -73,7 +73,7 @@ async fn observe_until(archive: Archive, is_over: Arc<AtomicBool>) -> BTreeMap<i
 async fn no_write_is_missing_after_leaders_were_killed() {
     let store = Store::new();
     let mut cluster = started(&store.spec(3)).await;
-    let archive = Archive::new(store.open(), &archived(&cluster).await.timeline);
+    let archive = Archive::new(&store.open_archive(), &archived(&cluster).await.timeline);
     let [has_written, has_archived] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
     let observer = tokio::spawn(observe_until(archive.clone(), Arc::clone(&has_archived)));
     let writers: Vec<_> = (0..WRITERS)

@@ -4,6 +4,7 @@
 //! `make archive` starts one, and also runs the measurements.
 
 mod earlier_data;
+pub(crate) mod encryption;
 mod faults;
 pub(crate) mod fixture;
 mod measurements;

@@ -193,7 +193,8 @@ async fn lost_cluster_is_restored_with_its_users_and_leases() {
     assert_eq!(put_once(&new.client()).await.unwrap().header.unwrap().revision, revision, "executed again");
     let other = store.folder.path().join("other");
     expect(&store.restore(&format!("--to latest --data-dir {}", other.display())), 1, &["choose one with --timeline"]);
-    let parent = Archive::timelines(&store.open()).await.unwrap().into_iter().find(|name| *name != timeline).unwrap();
+    let parent =
+        Archive::timelines(&store.open_archive()).await.unwrap().into_iter().find(|name| *name != timeline).unwrap();
     let origin = format!("members {}, restored from timeline {parent} at revision {revision}", members.join(","));
     expect(&ctl(&new, "backup list"), 0, &[&origin]);
     let prefix = "restore --prefix app/ --to latest --timeline";

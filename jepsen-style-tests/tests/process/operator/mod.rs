@@ -1,6 +1,6 @@
 //! Mistakes of operators and faults of disks must lead to a clear message, without loss of acknowledged writes.
 
-mod auth;
+pub(crate) mod auth;
 mod clients;
 mod data_dir;
 mod degraded;

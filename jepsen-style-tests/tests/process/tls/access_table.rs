@@ -30,6 +30,10 @@ enum Caller {
     Writer,
     /// May read and write.
     Editor,
+    /// With a built-in role, which etcd lacks.
+    Monitor,
+    Backup,
+    Operator,
     Root,
 }
 
@@ -51,6 +55,9 @@ enum Needs {
     ReadWrite,
     /// Root, or the user that the request is about.
     Reader,
+    Monitor,
+    Backup,
+    Operator,
     Root,
 }
 
@@ -77,6 +84,9 @@ fn expected(needs: Needs, caller: Caller) -> Outcome {
         | (Needs::Read | Needs::Reader, Caller::Reader)
         | (Needs::Write, Caller::Writer)
         | (Needs::Read | Needs::Write | Needs::ReadWrite, Caller::Editor)
+        | (Needs::Monitor, Caller::Monitor | Caller::Backup | Caller::Operator)
+        | (Needs::Backup, Caller::Backup)
+        | (Needs::Operator, Caller::Operator)
         | (_, Caller::Root) => Outcome::Allowed,
         _ => Outcome::Denied,
     }
@@ -100,7 +110,9 @@ fn in_etcd(row: &Row, caller: Caller) -> Outcome {
         ("Txn empty", Caller::Anonymous) => Outcome::Allowed,
         (_, Caller::Stranger) if row.needs == Needs::User => Outcome::Allowed,
         ("Range all" | "Put other key, same lease", Caller::Stranger) => ours,
-        (_, Caller::Stranger) if matches!(row.needs, Needs::Root | Needs::Reader) => Outcome::UnknownUser,
+        (_, Caller::Stranger) if matches!(row.needs, Needs::Root | Needs::Reader | Needs::Backup | Needs::Operator) => {
+            Outcome::UnknownUser
+        }
         _ => ours,
     }
 }
@@ -164,7 +176,7 @@ fn key_rows() -> Vec<Row> {
         "Txn put in the other branch" Write pb::TxnRequest { failure: ops(Op::RequestPut(put())) };
         "Txn nested range" Read pb::TxnRequest { success: nested(range()) };
         "Txn nested put" Write pb::TxnRequest { success: nested(ops(Op::RequestPut(put()))) };
-        "Compact" Root pb::CompactionRequest { revision: i64::MAX };
+        "Compact" Operator pb::CompactionRequest { revision: i64::MAX };
     };
     let watch = rows! { "etcdserverpb.Watch": "Watch" Read pb::WatchRequest { request_union: Some(watch) }; };
     let lease = rows! { "etcdserverpb.Lease":
@@ -176,7 +188,16 @@ fn key_rows() -> Vec<Row> {
         "LeaseTimeToLive keys" Read pb::LeaseTimeToLiveRequest { id: LEASE, keys: true };
         "LeaseLeases" Read pb::LeaseLeasesRequest {};
     };
-    [kv, watch, lease].into_iter().flatten().collect()
+    let inspect = rows! { "holdfast.v1.Inspect":
+        "List" Read v1::ListRequest { prefix: "k/".into() };
+        "Usage" Read v1::UsageRequest { prefix: "k/".into() };
+        "History" Read v1::HistoryRequest { key: "k/a".into() };
+        "Diff" Read v1::DiffRequest { prefix: "k/".into(), from_revision: 1 };
+        "Locks" Read v1::LocksRequest { prefix: "k/".into() };
+        "Leases" User v1::ListLeasesRequest {};
+        "Load" User v1::LoadRequest {};
+    };
+    [kv, watch, lease, inspect].into_iter().flatten().collect()
 }
 
 fn recipe_rows() -> Vec<Row> {
@@ -206,20 +227,20 @@ fn recipe_rows() -> Vec<Row> {
 fn operator_rows(peer_url: &str) -> Vec<Row> {
     let cluster = rows! { "etcdserverpb.Cluster":
         "MemberList" Credentials pb::MemberListRequest {};
-        "MemberAdd" Root pb::MemberAddRequest { peer_ur_ls: vec![peer_url.to_owned()], is_learner: true };
-        "MemberRemove" Root pb::MemberRemoveRequest { id: 1 };
-        "MemberUpdate" Root pb::MemberUpdateRequest { id: 1, peer_ur_ls: vec![peer_url.to_owned()] };
-        "MemberPromote" Root pb::MemberPromoteRequest { id: 1 };
+        "MemberAdd" Operator pb::MemberAddRequest { peer_ur_ls: vec![peer_url.to_owned()], is_learner: true };
+        "MemberRemove" Operator pb::MemberRemoveRequest { id: 1 };
+        "MemberUpdate" Operator pb::MemberUpdateRequest { id: 1, peer_ur_ls: vec![peer_url.to_owned()] };
+        "MemberPromote" Operator pb::MemberPromoteRequest { id: 1 };
     };
     let maintenance = rows! { "etcdserverpb.Maintenance":
         "Status" Nothing pb::StatusRequest {};
         "Alarm list" Credentials pb::AlarmRequest {};
-        "Alarm disarm" Root pb::AlarmRequest { action: pb::alarm_request::AlarmAction::Deactivate.into() };
-        "Defragment" Root pb::DefragmentRequest {};
-        "Hash" Root pb::HashRequest {};
-        "HashKV" Root pb::HashKvRequest {};
-        "Snapshot" Root pb::SnapshotRequest {};
-        "MoveLeader" Root pb::MoveLeaderRequest { target_id: 1 };
+        "Alarm disarm" Operator pb::AlarmRequest { action: pb::alarm_request::AlarmAction::Deactivate.into() };
+        "Defragment" Operator pb::DefragmentRequest {};
+        "Hash" Operator pb::HashRequest {};
+        "HashKV" Operator pb::HashKvRequest {};
+        "Snapshot" Backup pb::SnapshotRequest {};
+        "MoveLeader" Operator pb::MoveLeaderRequest { target_id: 1 };
         "Downgrade" Root pb::DowngradeRequest {};
     };
     let with_empty_request = [
@@ -227,16 +248,22 @@ fn operator_rows(peer_url: &str) -> Vec<Row> {
         ("holdfast.v1.Topology", "Describe", Needs::Nothing),
         ("holdfast.v1.Topology", "Topology", Needs::Credentials),
         ("holdfast.v1.Operations", "Traffic", Needs::Credentials),
-        ("holdfast.v1.Operations", "Events RecordEvent InjectFault", Needs::Root),
+        ("holdfast.v1.Operations", "Events Security", Needs::Monitor),
+        ("holdfast.v1.Operations", "RecordEvent InjectFault", Needs::Operator),
         ("holdfast.v1.Backup", "FindRevision", Needs::Credentials),
-        ("holdfast.v1.Backup", "Status List Verify CreateBase Prune Doctor Drill ReadKeys", Needs::Root),
+        ("holdfast.v1.Backup", "Status List", Needs::Monitor),
+        ("holdfast.v1.Backup", "Verify CreateBase Prune Doctor Drill", Needs::Backup),
+        ("holdfast.v1.Backup", "ReadKeys ReadHistory Keyring", Needs::Root),
         ("holdfast.v1.Replication", "Status", Needs::Credentials),
         ("holdfast.v1.Replication", "Demote Decline Promote LostWrites", Needs::Root),
-        ("holdfast.v1.Migration", "Start Status Verify Cutover Abort Finish", Needs::Root),
-        ("holdfast.v1.Policy", "SetLimit SetSwitch Get", Needs::Root),
-        ("holdfast.v1.Scrub", "Run Last", Needs::Root),
-        ("holdfast.v1.Members", "Decommission", Needs::Root),
-        ("holdfast.v1.Upgrade", "Finish", Needs::Root),
+        ("holdfast.v1.Migration", "Start Verify Cutover Abort Finish", Needs::Root),
+        ("holdfast.v1.Migration", "Status", Needs::Monitor),
+        ("holdfast.v1.Policy", "SetLimit SetSwitch", Needs::Operator),
+        ("holdfast.v1.Policy", "Get", Needs::Monitor),
+        ("holdfast.v1.Scrub", "Run", Needs::Operator),
+        ("holdfast.v1.Scrub", "Last", Needs::Monitor),
+        ("holdfast.v1.Members", "Decommission", Needs::Operator),
+        ("holdfast.v1.Upgrade", "Finish", Needs::Operator),
         ("holdfast.v1.Tokens", "Rotate", Needs::Root),
     ];
     let others = with_empty_request.into_iter().flat_map(|(service, methods, needs)| {
@@ -371,9 +398,15 @@ fn access_table_has_every_method() {
 async fn access_table_holds_for_tokens() {
     use Caller::*;
     let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1).flag("--bcrypt-cost", 4)).await;
+    let builtin = if cluster.server() == Server::Etcd { Vec::new() } else { vec![Monitor, Backup, Operator] };
+    for name in builtin.iter().map(|caller| caller.name()) {
+        cluster.client().user_add(&name, Some(&name)).await.expect("a user");
+        cluster.client().user_grant_role(&name, &format!("holdfast:{name}")).await.expect("a built-in role");
+    }
     enable_auth(&cluster.client()).await;
     let mut callers = Vec::new();
-    for caller in [Anonymous, ForgedToken, DeletedUser, WithoutRole, Neighbor, Reader, Writer, Editor, Root] {
+    let others = [Anonymous, ForgedToken, DeletedUser, WithoutRole, Neighbor, Reader, Writer, Editor];
+    for caller in others.into_iter().chain(builtin).chain([Root]) {
         let mut client = RawClient::plain(&cluster.endpoint(0)).await;
         match caller {
             Anonymous => {}

@@ -102,7 +102,7 @@ impl Authority {
         common_name: &str,
         hosts: &[String],
         validity: Validity,
-        change: fn(&mut CertificateParams),
+        change: impl FnOnce(&mut CertificateParams),
     ) -> Pair {
         let serial: u64 = rand::random_range(1..u64::MAX / 2);
         let mut params = CertificateParams::new(hosts).expect("hosts");

@@ -11,6 +11,7 @@ mod peer_port;
 mod peers;
 mod raw_grpc;
 mod reload;
+mod spiffe;
 mod tools;
 mod users;
 mod wire;

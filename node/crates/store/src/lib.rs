@@ -11,6 +11,7 @@
 //! Only the counts of keys, the flush of the write buffer and the marker of damage run in the background.
 
 pub mod auth;
+pub mod inspect;
 pub mod lease;
 pub mod lock;
 pub mod mvcc;

@@ -9,21 +9,24 @@
 //!
 //! Any client can cause lines, so none of these may displace an administrative action. They fill at most half of the
 //! bounded queue, and the next line counts those lost. Texts are shortened. A second file, which rotates by itself, has
-//! a copy of the administrative actions.
+//! a copy of the administrative actions. `audit_files.rs` chains the lines of each file by their hashes.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use holdfast_base::env::{Disk, DiskFile, Halt, OpenMode, Output, Priority};
+use holdfast_base::env::{Disk, Halt, Output, Priority};
 use holdfast_base::metrics::GrpcMetrics;
 use holdfast_base::rt;
 use holdfast_base::types::{MemberId, Rfc3339};
 use serde_json::{Map, Value};
 use tokio::sync::mpsc;
 use tonic::Code;
+
+use super::audit_files::{ADMIN_SUFFIX, AuditRetention, ChainedFiles, with_suffix};
 
 const QUEUED_RECORDS_MAX: usize = 8192;
 /// Lines per write.
@@ -32,8 +35,8 @@ const BATCH_LINES_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 256;
 /// Of any text in a line.
 const TEXT_BYTES_MAX: usize = 1024;
-/// The default of `--audit-log-max-bytes`.
-pub const FILE_BYTES_MAX_DEFAULT: u64 = 64 * 1024 * 1024;
+/// Between two checks for expired files, while no line is written.
+const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Where the audit log goes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,10 +44,10 @@ pub enum AuditSettings {
     #[default]
     Off,
     Stderr,
-    /// At `bytes_max` the file is renamed to `<path>.1`, replacing the previous one. So is `<path>.admin`.
+    /// The retention also applies to `<path>.admin`.
     File {
         path: PathBuf,
-        bytes_max: u64,
+        retention: AuditRetention,
     },
 }
 
@@ -190,16 +193,16 @@ fn format_record(record: AuditRecord, member: &str, lost: u64) -> String {
 
 enum AuditSink {
     Stderr(Output),
-    Files { all: RotatingFile, admin: RotatingFile },
+    Files { all: Box<ChainedFiles>, admin: Box<ChainedFiles> },
 }
 
 impl AuditSink {
     fn new(settings: &AuditSettings, disk: &Arc<dyn Disk>) -> Self {
         match settings {
             AuditSettings::Off | AuditSettings::Stderr => AuditSink::Stderr(Output::stderr()),
-            AuditSettings::File { path, bytes_max } => {
-                let file = |path| RotatingFile { disk: Arc::clone(disk), path, bytes_max: *bytes_max, open: None };
-                AuditSink::Files { all: file(path.clone()), admin: file(with_suffix(path, ".admin")) }
+            AuditSettings::File { path, retention } => {
+                let file = |path| Box::new(ChainedFiles::new(Arc::clone(disk), path, *retention));
+                AuditSink::Files { all: file(path.clone()), admin: file(with_suffix(path, ADMIN_SUFFIX)) }
             }
         }
     }
@@ -210,22 +213,16 @@ impl AuditSink {
                 text.split_inclusive('\n').for_each(|line| output.push(line.as_bytes(), Priority::High));
                 Ok(())
             }
-            AuditSink::Files { all, .. } => all.append(text.as_bytes()),
+            AuditSink::Files { all, .. } => all.append(text, rt::wall_unix_ms()),
         }
     }
 
     fn copy_admin_actions(&mut self, text: &str) -> std::io::Result<()> {
         match self {
-            AuditSink::Files { admin, .. } if !text.is_empty() => admin.append(text.as_bytes()),
-            AuditSink::Files { .. } | AuditSink::Stderr(_) => Ok(()),
+            AuditSink::Files { admin, .. } => admin.append(text, rt::wall_unix_ms()),
+            AuditSink::Stderr(_) => Ok(()),
         }
     }
-}
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
 }
 
 /// Writes until all senders are dropped.
@@ -238,7 +235,8 @@ async fn run_writer(
     let mut sink = AuditSink::new(&settings, &disk);
     let mut lines = Vec::new();
     let mut reported = None;
-    while waiting.recv_many(&mut lines, BATCH_LINES_MAX).await > 0 {
+    // After a timeout there are no lines, and the files only expire.
+    while !matches!(rt::timeout(RETENTION_INTERVAL, waiting.recv_many(&mut lines, BATCH_LINES_MAX)).await, Ok(0)) {
         let count = lines.len() as u64;
         let lost_before: u64 = lines.iter().map(|line| line.lost_before).sum();
         let actions = lines.iter().filter(|line| line.kind == AuditKind::AdminAction);
@@ -268,53 +266,9 @@ async fn run_writer(
     }
 }
 
-struct RotatingFile {
-    disk: Arc<dyn Disk>,
-    path: PathBuf,
-    bytes_max: u64,
-    open: Option<(Arc<dyn DiskFile>, u64)>,
-}
-
-impl RotatingFile {
-    fn append(&mut self, bytes: &[u8]) -> std::io::Result<()> {
-        let (mut file, mut length) = match self.open.take() {
-            Some(open) => open,
-            None => open(self.disk.as_ref(), &self.path)?,
-        };
-        if length > 0 && length + bytes.len() as u64 > self.bytes_max {
-            drop(file);
-            self.disk.rename(&self.path, &with_suffix(&self.path, ".1"))?;
-            (file, length) = open(self.disk.as_ref(), &self.path)?;
-        }
-        if let Err(error) = file.write_all_at(bytes, length) {
-            // Remove a partial line. If that fails too, it stays torn.
-            let _still_torn = file.set_len(length);
-            return Err(error);
-        }
-        file.sync()?;
-        self.open = Some((file, length + bytes.len() as u64));
-        Ok(())
-    }
-}
-
-fn open(disk: &dyn Disk, path: &Path) -> std::io::Result<(Arc<dyn DiskFile>, u64)> {
-    let mode = if disk.exists(path)? { OpenMode::ReadWrite } else { OpenMode::CreateNew };
-    let file = disk.open(path, mode)?;
-    let length = file.len()?;
-    // Also for an empty file that exists, because an earlier run may have been killed before this sync.
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // The member may have no permission to read the directory. Its lines must be written even then.
-    if length == 0
-        && let Err(error) = disk.sync_dir(dir)
-    {
-        tracing::warn!(%error, doc = "docs/operate/users.md", "audit log directory sync failed");
-    }
-    Ok((file, length))
-}
-
 #[cfg(test)]
 mod tests {
-    use holdfast_base::env::{FaultyDisk, RealDisk, read_file_if_exists};
+    use holdfast_base::env::{FaultyDisk, read_file_if_exists};
     use holdfast_base::metrics::{Metrics, NodeLabels};
 
     use super::*;
@@ -357,7 +311,7 @@ mod tests {
         let (disk, lost) = (Arc::new(FaultyDisk::new(1)), lost_lines());
         let path = PathBuf::from("/audit");
         disk.set_capacity_bytes(0);
-        let settings = AuditSettings::File { path: path.clone(), bytes_max: 1 << 20 };
+        let settings = AuditSettings::File { path: path.clone(), retention: AuditRetention::default() };
         rt::spawn(run_writer(settings, Arc::clone(&disk) as Arc<dyn Disk>, waiting, Arc::clone(&lost)));
         let queue = AuditQueue { lines, member: "n1".to_owned(), lost: Arc::clone(&lost) };
         let audit = AuditLog { queue: Some(Arc::new(queue)) };
@@ -397,41 +351,5 @@ mod tests {
         assert_eq!(count, QUEUED_RECORDS_MAX / 2 + 1);
         let read: Value = serde_json::from_str(&last).unwrap();
         assert_eq!(read["lines_lost_before"], QUEUED_RECORDS_MAX / 2);
-    }
-
-    #[test]
-    fn full_audit_file_is_rotated_keeping_one_old_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("audit.log");
-        let mut file = RotatingFile { disk: Arc::new(RealDisk), path: path.clone(), bytes_max: 10, open: None };
-        for line in ["one\n", "two\n", "three\n", "four\n"] {
-            file.append(line.as_bytes()).unwrap();
-        }
-        let length = |path: &Path| RealDisk.open(path, OpenMode::Read).unwrap().len().unwrap();
-        assert_eq!(length(&folder.path().join("audit.log.1")), "three\n".len() as u64);
-        assert_eq!(length(&path), "four\n".len() as u64);
-        assert_eq!(RealDisk.list(folder.path()).unwrap(), ["audit.log", "audit.log.1"]);
-    }
-
-    #[test]
-    fn new_and_rotated_files_survive_a_power_cut() {
-        let (disk, path) = (Arc::new(FaultyDisk::new(1)), PathBuf::from("/audit"));
-        let settings = AuditSettings::File { path: path.clone(), bytes_max: 8 };
-        for line in ["first\n", "second\n"] {
-            AuditSink::new(&settings, &(Arc::clone(&disk) as Arc<dyn Disk>)).append(line).unwrap();
-            disk.crash_keeping(0);
-            assert_eq!(disk.contents(&path).as_deref(), Some(line.as_bytes()));
-        }
-        assert_eq!(disk.contents(Path::new("/audit.1")).unwrap(), b"first\n");
-    }
-
-    #[test]
-    fn file_of_a_killed_run_survives_a_power_cut() {
-        let (disk, path) = (Arc::new(FaultyDisk::new(1)), PathBuf::from("/audit"));
-        disk.open(&path, OpenMode::CreateNew).unwrap();
-        let settings = AuditSettings::File { path: path.clone(), bytes_max: 8 };
-        AuditSink::new(&settings, &(Arc::clone(&disk) as Arc<dyn Disk>)).append("line\n").unwrap();
-        disk.crash_keeping(0);
-        assert_eq!(disk.contents(&path).unwrap(), b"line\n");
     }
 }

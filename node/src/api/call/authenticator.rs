@@ -48,7 +48,7 @@ pub enum Credentials {
     #[default]
     None,
     Token(String),
-    /// The common name of a verified client certificate.
+    /// The name in a verified client certificate.
     Certificate(String),
 }
 
@@ -66,7 +66,7 @@ impl Credentials {
         }
         match extensions.get::<net::ClientCertificate>() {
             Some(certificate) if extensions.get::<FromGateway>().is_none() => {
-                Credentials::Certificate(certificate.common_name.clone())
+                Credentials::Certificate(certificate.user_name.clone())
             }
             _ => Credentials::None,
         }
@@ -513,7 +513,7 @@ mod tests {
     #[test]
     fn certificate_does_not_authenticate_gateway_requests() {
         let mut extensions = Extensions::new();
-        extensions.insert(net::ClientCertificate { common_name: "ann".to_owned() });
+        extensions.insert(net::ClientCertificate { user_name: "ann".to_owned() });
         let none = MetadataMap::new();
         assert_eq!(Credentials::from_request(&none, &extensions), Credentials::Certificate("ann".to_owned()));
         let mut with_token = MetadataMap::new();

@@ -1,14 +1,18 @@
 //! What a handler knows about its call: the caller, the deadlines and the options.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use holdfast_base::rt;
-use holdfast_base::types::{RequestClass, Revision};
-use holdfast_store::auth::Caller;
+use holdfast_base::types::{FeatureLevel, RequestClass, Revision};
+use holdfast_store::auth::{BuiltinRole, Caller, RequiredAccess};
+use holdfast_store::mvcc::author;
 
-use super::RequiredRole;
 use super::idempotency::KeyedCall;
+use super::{ApiContext, RequiredRole};
 use crate::api::ClientKind;
 use crate::member::Deadline;
 use crate::requests::Requester;
@@ -23,6 +27,7 @@ const LONG_DEADLINE_MAX: Duration = Duration::from_secs(3600);
 pub struct CallContext {
     pub caller: Caller,
     pub client_kind: ClientKind,
+    pub client_address: Option<SocketAddr>,
     /// Checked again after a read barrier.
     pub required_role: RequiredRole,
     pub deadline: Deadline,
@@ -53,6 +58,7 @@ impl CallContext {
         Self {
             caller: Caller::Anonymous,
             client_kind: ClientKind::Other,
+            client_address: None,
             required_role: RequiredRole::Nothing,
             deadline: Deadline::at(start + client_timeout.unwrap_or(default).min(DEADLINE_MAX)),
             has_client_deadline: client_timeout.is_some(),
@@ -79,6 +85,30 @@ impl CallContext {
     /// The deadline, if the client set one.
     pub(super) fn client_deadline(&self) -> Option<Deadline> {
         self.has_client_deadline.then_some(self.deadline)
+    }
+}
+
+impl ApiContext {
+    /// For the author of a command. Empty while members of an earlier version would stop at it.
+    pub fn encoded_address(&self, call: &CallContext) -> Bytes {
+        let has_authors = &self.inner.has_authors;
+        if !has_authors.load(Ordering::Relaxed) {
+            if !self.member().feature_level().is_ok_and(|level| level >= FeatureLevel::AUTHORS) {
+                return Bytes::new();
+            }
+            has_authors.store(true, Ordering::Relaxed);
+        }
+        call.client_address.map(author::encode_address).unwrap_or_default().into()
+    }
+
+    /// As far as this member has applied the log. True for all callers while authentication is disabled.
+    pub fn is_root(&self, caller: &Caller) -> bool {
+        self.authenticator().authorize_locally(caller, &[RequiredAccess::Root]).is_ok()
+    }
+
+    /// Whether the caller may see the prefixes, users and addresses of all others.
+    pub fn is_monitor(&self, caller: &Caller) -> bool {
+        self.authenticator().authorize_locally(caller, &[RequiredAccess::Role(BuiltinRole::Monitor)]).is_ok()
     }
 }
 

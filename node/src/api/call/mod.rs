@@ -4,6 +4,7 @@
 //! Checks for all requests belong here only.
 //! A method needs the role root, and is not served by learners, unless it declares otherwise.
 
+pub(super) mod audit_files;
 pub(super) mod audit_log;
 pub(super) mod authenticator;
 pub(super) mod client_kind;
@@ -18,19 +19,20 @@ mod overload_sample;
 pub(super) mod primary;
 mod record;
 mod request_head;
+mod required_role;
 pub(super) mod shutdown;
 mod stream_caller;
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use holdfast_base::metrics::{GrpcMetrics, MethodMetrics, ReplicationMetrics, RpcKind};
 use holdfast_base::rt;
 use holdfast_base::types::RequestClass;
 use holdfast_proto::metadata::REQUIRE_LEADER;
-use holdfast_store::auth::{Caller, RequiredAccess};
+use holdfast_store::auth::{BuiltinRole, Caller, RequiredAccess};
 use parking_lot::Mutex;
 use prost::Message;
 use tonic::metadata::MetadataMap;
@@ -43,6 +45,7 @@ use super::write::deferred_ranges::LargeTxns;
 use super::{ApiOptions, ClientKind, grpc_status, proxy};
 use crate::api::Components;
 use crate::health::Health;
+use crate::journal::LoadSampler;
 use crate::member::{Deadline, Member};
 use crate::net;
 use crate::replication::Migrator;
@@ -57,6 +60,7 @@ use overload_sample::OverloadSample;
 use record::CallSource;
 pub use record::{CallRecord, Subject};
 pub use request_head::RequestHead;
+pub use required_role::RequiredRole;
 pub use stream_caller::StreamCaller;
 
 /// Minimum interval between log lines about failed requests.
@@ -69,17 +73,6 @@ const OVERLOAD_EVENT_INTERVAL: Duration = Duration::from_secs(60);
 pub enum LearnerPolicy {
     Rejected,
     Served,
-}
-
-/// Required role while authentication is enabled. Key permissions are checked in apply or in the view that is read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RequiredRole {
-    /// No authentication.
-    Nothing,
-    /// Any user.
-    User,
-    /// The role `root`.
-    Root,
 }
 
 /// Which of Holdfast's metadata a method reads.
@@ -132,6 +125,9 @@ struct Inner {
     tracer: Option<rt::Tracer>,
     allows_gameday: bool,
     large_txns: LargeTxns,
+    load: Arc<LoadSampler>,
+    /// Set once the feature level has authors.
+    has_authors: AtomicBool,
 }
 
 impl ApiContext {
@@ -160,6 +156,8 @@ impl ApiContext {
             tracer: options.tracer.clone(),
             allows_gameday: options.allows_gameday,
             large_txns: LargeTxns::new(),
+            load: Arc::clone(options.monitor.load_sampler()),
+            has_authors: AtomicBool::new(false),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -230,6 +228,12 @@ impl RpcMethod {
         Self { required_role, is_audited: false, ..self }
     }
 
+    /// Also for a role below `root`.
+    #[must_use]
+    pub fn for_role(self, role: BuiltinRole) -> Self {
+        Self { required_role: RequiredRole::Builtin(role), ..self }
+    }
+
     /// A read of data, for any user, which is rejected under overload.
     #[must_use]
     pub fn data_read(self) -> Self {
@@ -259,13 +263,12 @@ impl RpcMethod {
         A: Message + Default,
         F: Future<Output = Result<R, Status>>,
     {
-        self.unary_for_resource(String::new(), request, work).await
+        self.unary_about(Subject::None, request, work).await
     }
 
-    /// Same, with a description for the audit log. No secrets.
-    pub async fn unary_for_resource<Q, R, A, F>(
+    pub async fn unary_about<Q, R, A, F>(
         &self,
-        about: String,
+        subject: impl Into<Subject>,
         request: Request<Q>,
         work: impl FnOnce(Q, CallContext) -> F,
     ) -> Result<Response<A>, Status>
@@ -276,7 +279,7 @@ impl RpcMethod {
         F: Future<Output = Result<R, Status>>,
     {
         let (head, request) = RequestHead::split(request);
-        self.serve(self.learner_policy, Subject::Resource(about), &head, request, work).await.map(Reply::into_response)
+        self.serve(self.learner_policy, subject.into(), &head, request, work).await.map(Reply::into_response)
     }
 
     /// Admits a unary call, runs `work`, and records the result.
@@ -294,7 +297,7 @@ impl RpcMethod {
         A: Message + Default,
         F: Future<Output = Result<R, Status>>,
     {
-        let (call_record, call) = self.admit_request(learner_policy, subject, head, &request).await?;
+        let (mut call_record, call) = self.admit_request(learner_policy, subject, head, &request).await?;
         let (callers_end, keyed, class) = (call.client_deadline(), call.idempotency.clone(), call.class);
         let mut result = tokio::select! {
             biased;
@@ -314,7 +317,7 @@ impl RpcMethod {
         }
         if let Ok(reply) = &mut result {
             reply.replay = keyed.and_then(|keyed| keyed.replay.get().copied()).unwrap_or_default();
-            self.record_response_bytes(reply.message_bytes());
+            call_record.record_response_bytes(reply.message_bytes());
         }
         call_record.finish(result.as_ref().err());
         result
@@ -342,7 +345,8 @@ impl RpcMethod {
         let RequestHead { metadata, extensions, received_at } = head;
         let mut call_record = self.start(subject, CallSource::of(extensions));
         let mut call = self.call(metadata, *received_at, request.encoded_len());
-        call.required_role = self.required_role;
+        (call.required_role, call.client_address) = (self.required_role, call_record.source.client);
+        call_record.bytes = call.request_bytes;
         call_record.decompressed = compressed::count_memory(head, call.request_bytes);
         let proxied = extensions.get::<proxy::Proxied>();
         call.served_revision = proxied.map(|proxied| proxied.served_revision);
@@ -370,7 +374,7 @@ impl RpcMethod {
         };
         match admitted {
             Ok(call) => {
-                call_record.is_admin_action = self.required_role == RequiredRole::Root;
+                call_record.is_admin_action = self.required_role.administration().is_some();
                 Ok((call_record, call))
             }
             Err(status) => {
@@ -409,7 +413,10 @@ impl RpcMethod {
             Err(status) => Err(status),
         };
         match identified {
-            Ok(_) => Ok((call_record, StreamCaller { rpc: self.clone(), credentials, source, rotations })),
+            Ok(call) => {
+                let (rpc, user, load_seed) = (self.clone(), call.caller.user().cloned(), call_record.id << 32);
+                Ok((call_record, StreamCaller { rpc, credentials, source, rotations, user, load_seed }))
+            }
             Err(status) => {
                 call_record.finish(Some(&status));
                 Err(status)
@@ -432,27 +439,22 @@ impl RpcMethod {
                 let deadline = if self.context.health().is_degraded() { Deadline::after_ms(0) } else { call.deadline };
                 authenticator.identify(&credentials, deadline).await.unwrap_or_default()
             }
-            RequiredRole::User | RequiredRole::Root => {
+            RequiredRole::User | RequiredRole::Builtin(_) | RequiredRole::Root => {
                 // A token may be newer than the state.
                 let identified = authenticator.identify(&credentials, call.deadline);
                 self.context.unless_leaderless(call.client_kind, identified).await??
             }
         };
         call_record.caller = caller.clone();
-        match self.required_role {
-            RequiredRole::Nothing => {}
-            RequiredRole::User if matches!(caller, Caller::User(_)) => {}
-            RequiredRole::User => authenticator.authorize(&caller, &[RequiredAccess::User], call.deadline).await?,
-            RequiredRole::Root => {
-                // The role may have been revoked long ago. Without upstreams, a survivor's snapshot must be saved.
-                let context = &self.context;
-                if context.member().auth_cache().is_enabled()
-                    && !Box::pin(context.health().upstreams()).await.is_empty()
-                {
-                    self.context.read_barrier(&CallContext { caller: caller.clone(), ..call.clone() }).await?;
-                }
-                authenticator.authorize(&caller, &[RequiredAccess::Root], call.deadline).await?;
+        if let Some(need) = self.required_role.administration() {
+            // The role may have been revoked long ago. Without upstreams, a survivor's snapshot must be saved.
+            let context = &self.context;
+            if context.member().auth_cache().is_enabled() && !Box::pin(context.health().upstreams()).await.is_empty() {
+                context.read_barrier(&CallContext { caller: caller.clone(), ..call.clone() }).await?;
             }
+            authenticator.authorize(&caller, &[need], call.deadline).await?;
+        } else if self.required_role == RequiredRole::User && !matches!(caller, Caller::User(_)) {
+            authenticator.authorize(&caller, &[RequiredAccess::User], call.deadline).await?;
         }
         Ok(CallContext { caller, ..call })
     }

@@ -1,4 +1,4 @@
-//! What is recorded when a call ends: metrics, a log line for errors, and the audit log.
+//! What is recorded when a call ends: metrics, the sample of the load, a log line for errors, and the audit log.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -12,11 +12,12 @@ use holdfast_store::auth::{AuthState, Caller};
 use prost::Message;
 use tonic::{Code, Extensions, Status};
 
-use super::RpcMethod;
 use super::overload_sample::Rejected;
+use super::{MethodClass, RpcMethod};
 use crate::api::call::audit_log::{AuditKind, AuditRecord};
 use crate::api::wire::transport;
 use crate::api::{grpc_status, proxy};
+use crate::journal::Call;
 
 /// What a call is about.
 pub enum Subject {
@@ -27,10 +28,22 @@ pub enum Subject {
     Key(Bytes),
 }
 
+impl From<String> for Subject {
+    fn from(resource: String) -> Self {
+        Self::Resource(resource)
+    }
+}
+
+impl From<Option<Bytes>> for Subject {
+    fn from(key: Option<Bytes>) -> Self {
+        key.map_or(Self::None, Self::Key)
+    }
+}
+
 /// Where a call comes from.
 #[derive(Clone, Copy)]
 pub(super) struct CallSource {
-    client: Option<SocketAddr>,
+    pub client: Option<SocketAddr>,
     /// The member that has passed the call on.
     via: Option<MemberId>,
 }
@@ -47,7 +60,9 @@ pub struct CallRecord {
     pub(super) rpc: RpcMethod,
     /// Request ID for log lines.
     pub(super) id: u64,
-    pub(super) subject: Subject,
+    pub subject: Subject,
+    /// Of the request and the responses.
+    pub(super) bytes: usize,
     pub(super) source: CallSource,
     pub(super) caller: Caller,
     /// The method needs the role root, and the caller has it.
@@ -66,7 +81,7 @@ impl CallRecord {
     pub fn finish(mut self, error: Option<&Status>) {
         let code = error.map_or(Code::Ok, Status::code);
         self.is_finished = true;
-        self.rpc.metrics.finish(code as i32, rt::elapsed_since(self.started).as_secs_f64());
+        self.count(code);
         if let Some(trace) = &self.trace {
             trace.end(status_name(code as i32), SERVER_ERROR_CODES.contains(&(code as usize)));
         }
@@ -80,6 +95,34 @@ impl CallRecord {
             }
         }
         self.audit(code, error);
+    }
+
+    /// Counts a response.
+    pub fn record_response_bytes(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        self.rpc.record_response_bytes(bytes);
+    }
+
+    fn count(&self, code: Code) {
+        let time = rt::elapsed_since(self.started);
+        self.rpc.metrics.finish(code as i32, time.as_secs_f64());
+        // Otherwise anyone could make the prefix of another tenant look like the cause of a load.
+        let is_unchecked = matches!(code, Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument);
+        let call = Call {
+            method: self.rpc.method,
+            user: self.caller.user(),
+            client: self.source.client.map(|client| client.ip()),
+            key: if is_unchecked { &[] } else { self.key() },
+            bytes: self.bytes as u64,
+            // The others may wait by design, as for a lock.
+            time_us: if self.rpc.class == MethodClass::Essential { 0 } else { time.as_micros() as u64 },
+            is_on_stream: false,
+        };
+        self.rpc.context.inner.load.record(self.id, &call);
+    }
+
+    fn key(&self) -> &[u8] {
+        if let Subject::Key(key) = &self.subject { key } else { &[] }
     }
 
     /// Logs client errors at debug level, errors of this member at error level. Rate-limited, as clients retry.
@@ -100,9 +143,8 @@ impl CallRecord {
 
     fn sample_overload(&self) {
         self.rpc.context.health().record_overload();
-        let key = if let Subject::Key(key) = &self.subject { &key[..] } else { &[] };
         let client = self.source.client.map(|client| client.ip());
-        let rejected = Rejected { method: self.rpc.method, user: self.caller.name(), client, key };
+        let rejected = Rejected { method: self.rpc.method, user: self.caller.name(), client, key: self.key() };
         let sources = self.rpc.context.inner.overload_sample.lock().add(&rejected, rt::now());
         if let Some([method, user, client, prefix]) = sources {
             let doc = "docs/operate/overload.md#requests-are-rejected";
@@ -144,7 +186,7 @@ impl Drop for CallRecord {
         if !self.is_finished {
             let has_timed_out = self.timed_out_from.is_some_and(|from| from <= rt::now());
             let code = if has_timed_out { Code::DeadlineExceeded } else { Code::Cancelled };
-            self.rpc.metrics.finish(code as i32, rt::elapsed_since(self.started).as_secs_f64());
+            self.count(code);
             if self.rpc.is_audited {
                 self.audit(code, Some(&Status::new(code, "caller left before the answer")));
             }
@@ -178,6 +220,7 @@ impl RpcMethod {
             rpc,
             id,
             subject,
+            bytes: 0,
             source,
             caller,
             is_admin_action: false,

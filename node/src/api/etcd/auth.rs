@@ -299,7 +299,7 @@ impl Auth for AuthService {
         let about = describe_user(&request.get_ref().name);
         let client = proxy::client_address(request.extensions()).map(|address| address.ip());
         self.authenticate
-            .unary_for_resource(about, request, |requested, call| self.answer_authenticate(requested, client, call))
+            .unary_about(about, request, |requested, call| self.answer_authenticate(requested, client, call))
             .await
     }
 
@@ -308,7 +308,7 @@ impl Auth for AuthService {
         request: Request<pb::AuthUserAddRequest>,
     ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
         let about = describe_user(&request.get_ref().name);
-        self.user_add.unary_for_resource(about, request, |add, call| self.answer_user_add(add, call)).await
+        self.user_add.unary_about(about, request, |add, call| self.answer_user_add(add, call)).await
     }
 
     async fn user_get(
@@ -316,7 +316,7 @@ impl Auth for AuthService {
         request: Request<pb::AuthUserGetRequest>,
     ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
         let about = describe_user(&request.get_ref().name);
-        self.user_get.unary_for_resource(about, request, |get, call| self.answer_user_get(get, call)).await
+        self.user_get.unary_about(about, request, |get, call| self.answer_user_get(get, call)).await
     }
 
     async fn user_list(
@@ -334,7 +334,7 @@ impl Auth for AuthService {
         let delete = |delete, call: CallContext| async move {
             Ok(pb::AuthUserDeleteResponse { header: self.propose_change(Change::UserDelete(delete), &call).await? })
         };
-        self.user_delete.unary_for_resource(about, request, delete).await
+        self.user_delete.unary_about(about, request, delete).await
     }
 
     async fn user_change_password(
@@ -343,7 +343,7 @@ impl Auth for AuthService {
     ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
         let about = describe_user(&request.get_ref().name);
         let answer = |change, call| self.answer_change_password(change, call);
-        self.user_change_password.unary_for_resource(about, request, answer).await
+        self.user_change_password.unary_about(about, request, answer).await
     }
 
     async fn user_grant_role(
@@ -356,7 +356,7 @@ impl Auth for AuthService {
                 header: self.propose_change(Change::UserGrantRole(grant), &call).await?,
             })
         };
-        self.user_grant_role.unary_for_resource(about, request, grant).await
+        self.user_grant_role.unary_about(about, request, grant).await
     }
 
     async fn user_revoke_role(
@@ -369,7 +369,7 @@ impl Auth for AuthService {
                 header: self.propose_change(Change::UserRevokeRole(revoke), &call).await?,
             })
         };
-        self.user_revoke_role.unary_for_resource(about, request, revoke).await
+        self.user_revoke_role.unary_about(about, request, revoke).await
     }
 
     async fn role_add(
@@ -380,7 +380,7 @@ impl Auth for AuthService {
         let add = |add, call: CallContext| async move {
             Ok(pb::AuthRoleAddResponse { header: self.propose_change(Change::RoleAdd(add), &call).await? })
         };
-        self.role_add.unary_for_resource(about, request, add).await
+        self.role_add.unary_about(about, request, add).await
     }
 
     async fn role_get(
@@ -388,7 +388,7 @@ impl Auth for AuthService {
         request: Request<pb::AuthRoleGetRequest>,
     ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
         let about = describe_role(&request.get_ref().role);
-        self.role_get.unary_for_resource(about, request, |get, call| self.answer_role_get(get, call)).await
+        self.role_get.unary_about(about, request, |get, call| self.answer_role_get(get, call)).await
     }
 
     async fn role_list(
@@ -406,7 +406,7 @@ impl Auth for AuthService {
         let delete = |delete, call: CallContext| async move {
             Ok(pb::AuthRoleDeleteResponse { header: self.propose_change(Change::RoleDelete(delete), &call).await? })
         };
-        self.role_delete.unary_for_resource(about, request, delete).await
+        self.role_delete.unary_about(about, request, delete).await
     }
 
     async fn role_grant_permission(
@@ -418,7 +418,7 @@ impl Auth for AuthService {
             let header = self.propose_change(Change::RoleGrantPermission(grant), &call).await?;
             Ok(pb::AuthRoleGrantPermissionResponse { header })
         };
-        self.role_grant_permission.unary_for_resource(about, request, grant).await
+        self.role_grant_permission.unary_about(about, request, grant).await
     }
 
     async fn role_revoke_permission(
@@ -430,6 +430,6 @@ impl Auth for AuthService {
             let header = self.propose_change(Change::RoleRevokePermission(revoke), &call).await?;
             Ok(pb::AuthRoleRevokePermissionResponse { header })
         };
-        self.role_revoke_permission.unary_for_resource(about, request, revoke).await
+        self.role_revoke_permission.unary_about(about, request, revoke).await
     }
 }

@@ -12,6 +12,7 @@ use holdfast_proto::etcdserverpb::{
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
     MemberUpdateResponse, ResponseHeader,
 };
+use holdfast_store::auth::BuiltinRole;
 use tonic::{Request, Response, Status};
 
 use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RequestHead, RequiredRole, RpcMethod, Subject};
@@ -37,11 +38,11 @@ impl ClusterService {
         Self {
             context: context.clone(),
             membership: Arc::clone(&options.components.membership),
-            add: context.rpc(Unary, SERVICE, "MemberAdd"),
-            remove: context.rpc(Unary, SERVICE, "MemberRemove"),
-            update: context.rpc(Unary, SERVICE, "MemberUpdate"),
+            add: context.rpc(Unary, SERVICE, "MemberAdd").for_role(BuiltinRole::Operator),
+            remove: context.rpc(Unary, SERVICE, "MemberRemove").for_role(BuiltinRole::Operator),
+            update: context.rpc(Unary, SERVICE, "MemberUpdate").for_role(BuiltinRole::Operator),
             list: context.rpc(Unary, SERVICE, "MemberList").require_role(RequiredRole::User),
-            promote: context.rpc(Unary, SERVICE, "MemberPromote"),
+            promote: context.rpc(Unary, SERVICE, "MemberPromote").for_role(BuiltinRole::Operator),
         }
     }
 
@@ -177,7 +178,7 @@ fn member_to_wire(view: &MemberEntry) -> WireMember {
 impl Cluster for ClusterService {
     async fn member_add(&self, request: Request<MemberAddRequest>) -> Result<Response<MemberAddResponse>, Status> {
         let about = request.get_ref().peer_ur_ls.join(",");
-        self.add.unary_for_resource(about, request, |add, call| self.answer_add(add, call)).await
+        self.add.unary_about(about, request, |add, call| self.answer_add(add, call)).await
     }
 
     async fn member_remove(
@@ -185,7 +186,7 @@ impl Cluster for ClusterService {
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
         let about = format!("member {:x}", request.get_ref().id);
-        self.remove.unary_for_resource(about, request, |remove, call| self.answer_remove(remove, call)).await
+        self.remove.unary_about(about, request, |remove, call| self.answer_remove(remove, call)).await
     }
 
     async fn member_update(
@@ -193,7 +194,7 @@ impl Cluster for ClusterService {
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
         let about = format!("member {:x}", request.get_ref().id);
-        self.update.unary_for_resource(about, request, |update, call| self.answer_update(update, call)).await
+        self.update.unary_about(about, request, |update, call| self.answer_update(update, call)).await
     }
 
     async fn member_list(&self, request: Request<MemberListRequest>) -> Result<Response<MemberListResponse>, Status> {
@@ -209,7 +210,7 @@ impl Cluster for ClusterService {
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
         let about = format!("member {:x}", request.get_ref().id);
-        self.promote.unary_for_resource(about, request, |promote, call| self.answer_promote(promote, call)).await
+        self.promote.unary_about(about, request, |promote, call| self.answer_promote(promote, call)).await
     }
 }
 

@@ -15,7 +15,7 @@ use holdfast_proto::etcdserverpb::{
 };
 use holdfast_proto::log::Guard;
 use holdfast_proto::log::outcome::Result as Outcome;
-use holdfast_store::auth::{self, Caller, KeyRequest};
+use holdfast_store::auth::{self, BuiltinRole, Caller, KeyRequest};
 use holdfast_store::mvcc::{self, PageCounts};
 use holdfast_store::state::{command, read_txn, validate};
 use holdfast_store::storage::{CountedView, View};
@@ -67,7 +67,7 @@ impl KvService {
             put: context.rpc(Unary, SERVICE, "Put").data_write(),
             delete_range: context.rpc(Unary, SERVICE, "DeleteRange").data_write(),
             txn: context.rpc(Unary, SERVICE, "Txn").data_write(),
-            compact: context.rpc(Unary, SERVICE, "Compact"),
+            compact: context.rpc(Unary, SERVICE, "Compact").for_role(BuiltinRole::Operator),
         }
     }
 
@@ -100,9 +100,7 @@ impl KvService {
 
     pub async fn serve_txn(&self, head: &RequestHead, request: TxnRequest) -> Result<Reply<TxnResponse>, Status> {
         let txn = |txn, call| self.reply_txn(txn, guards::from_metadata(&head.metadata), call);
-        self.txn
-            .serve(LearnerPolicy::Rejected, first_key(&request).map_or(Subject::None, Subject::Key), head, request, txn)
-            .await
+        self.txn.serve(LearnerPolicy::Rejected, first_key(&request).into(), head, request, txn).await
     }
 
     pub async fn answer_range(&self, request: RangeRequest, call: CallContext) -> Result<RangeResponse, Status> {
@@ -313,7 +311,7 @@ fn authorize_range(view: &dyn View, caller: &Caller, request: &RangeRequest) -> 
     authorize_in(view, caller, &auth::required_access(KeyRequest::Range(request)))
 }
 
-fn first_key(txn: &TxnRequest) -> Option<Bytes> {
+pub fn first_key(txn: &TxnRequest) -> Option<Bytes> {
     txn.compare.first().map(|compare| compare.key.clone()).or_else(|| match txn.success.first()?.request.as_ref()? {
         Operation::RequestRange(range) => Some(range.key.clone()),
         Operation::RequestPut(put) => Some(put.key.clone()),
@@ -342,8 +340,9 @@ impl Kv for KvService {
 
     async fn range_stream(&self, request: Request<RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
         let client = self.proxy.client(request.metadata().as_ref(), request.extensions());
-        let (call_record, request, call) =
+        let (mut call_record, request, call) =
             self.range_stream.open_response_stream(learner_policy(request.get_ref()), request).await?;
+        call_record.subject = Subject::Key(request.key.clone());
         let (context, stopping) = (self.context.clone(), self.stopping.clone());
         let mut reader = range_stream::RangeStreamReader::new(context, request, call, stopping, client);
         // Before the response begins, so that `proxy/` can still pass the whole call on.
@@ -351,7 +350,7 @@ impl Kv for KvService {
             call_record.finish(Some(&status));
             return Err(status);
         }
-        let mut chunks = Box::pin(range_stream::chunks(reader, self.range_stream.clone(), call_record).peekable());
+        let mut chunks = Box::pin(range_stream::chunks(reader, call_record).peekable());
         // The first chunk too. It also chooses the revision, and an upstream's headers must not report an older one.
         chunks.as_mut().peek().await;
         Ok(streamed(chunks))

@@ -1,7 +1,7 @@
 //! Lease: grant, revoke, keep alive and query, on any member.
 //!
-//! A lease has no owner. As in etcd, a caller that renews or revokes it needs write access to all its keys, and the
-//! list of leases needs read access to the keys of all.
+//! As in etcd, it does not matter who has granted a lease. A caller that renews or revokes it needs write access to
+//! all its keys, and the list of leases needs read access to the keys of all.
 
 use std::collections::VecDeque;
 use std::pin::{Pin, pin};
@@ -129,9 +129,7 @@ impl LeaseService {
         let id = LeaseId(request.id);
         let term = match context.lease_at_source(id, call.deadline).await? {
             Some(term) => term,
-            None => {
-                context.unless_leaderless(call.client_kind, self.leases.lease_remaining(id, call.deadline)).await??
-            }
+            None => context.unless_leaderless(call.client_kind, self.leases.remaining(&[id], call.deadline)).await??[0],
         };
         let mut response = LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
         if let Some(term) = term {
@@ -312,7 +310,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let (call_record, caller) = self.keep_alive.open_stream(&request).await?;
+        let (call_record, mut caller) = self.keep_alive.open_stream(&request).await?;
         let client = ClientKind::of(request.metadata().as_ref());
         let mut renewals = KeepAliveRequests::new(request);
         let (context, leases, rpc) = (self.context.clone(), Arc::clone(&self.leases), self.keep_alive.clone());
@@ -339,7 +337,7 @@ impl Lease for LeaseService {
                 let answers;
                 (answers, failed) = renewed.unwrap_or_else(|status| (Vec::new(), Some(status)));
                 for answer in answers {
-                    rpc.record_response(&answer);
+                    caller.record_response(&[], &answer);
                     yield Ok(answer);
                 }
             }

@@ -16,6 +16,7 @@ use holdfast_proto::etcdserverpb::{
     MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use holdfast_proto::log::outcome::Result as Outcome;
+use holdfast_store::auth::BuiltinRole;
 use holdfast_store::mvcc::{HashPass, HashScope, HashStep, KvHash};
 use holdfast_store::state::command;
 use tokio::sync::Semaphore;
@@ -74,16 +75,16 @@ impl MaintenanceService {
             stopping: TerminationSignal::new(context, options),
             // Health checks list alarms, so any user may. Changing them requires `root`.
             alarms: context.rpc(Unary, SERVICE, "Alarm").require_role(RequiredRole::User),
-            alarm: context.rpc(Unary, SERVICE, "Alarm"),
+            alarm: context.rpc(Unary, SERVICE, "Alarm").for_role(BuiltinRole::Operator),
             status: context.rpc(Unary, SERVICE, "Status").require_role(RequiredRole::Nothing).served_by_learners(),
-            defragment: context.rpc(Unary, SERVICE, "Defragment").served_by_learners(),
+            defragment: context.rpc(Unary, SERVICE, "Defragment").for_role(BuiltinRole::Operator).served_by_learners(),
             defragment_permit: Arc::new(Semaphore::new(1)),
-            hash: context.rpc(Unary, SERVICE, "Hash").served_by_learners(),
-            hash_kv: context.rpc(Unary, SERVICE, "HashKV").served_by_learners(),
-            snapshot: context.rpc(ServerStream, SERVICE, "Snapshot").served_by_learners(),
+            hash: context.rpc(Unary, SERVICE, "Hash").for_role(BuiltinRole::Operator).served_by_learners(),
+            hash_kv: context.rpc(Unary, SERVICE, "HashKV").for_role(BuiltinRole::Operator).served_by_learners(),
+            snapshot: context.rpc(ServerStream, SERVICE, "Snapshot").for_role(BuiltinRole::Backup).served_by_learners(),
             snapshot_permits: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
             kept_snapshots,
-            move_leader: context.rpc(Unary, SERVICE, "MoveLeader"),
+            move_leader: context.rpc(Unary, SERVICE, "MoveLeader").for_role(BuiltinRole::Operator),
             downgrade: context.rpc(Unary, SERVICE, "Downgrade"),
         }
     }
@@ -339,7 +340,7 @@ impl Maintenance for MaintenanceService {
 
     async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Result<Response<MoveLeaderResponse>, Status> {
         let about = format!("to member {:x}", request.get_ref().target_id);
-        self.move_leader.unary_for_resource(about, request, |to, call| self.answer_move_leader(to, call)).await
+        self.move_leader.unary_about(about, request, |to, call| self.answer_move_leader(to, call)).await
     }
 
     async fn downgrade(&self, request: Request<DowngradeRequest>) -> Result<Response<DowngradeResponse>, Status> {

@@ -20,7 +20,7 @@ use tonic::{Status, Streaming};
 
 use crate::api::call::authenticator::authorize_in;
 use crate::api::call::shutdown::TerminationSignal;
-use crate::api::call::{ApiContext, CallContext, CallRecord, RpcMethod};
+use crate::api::call::{ApiContext, CallContext, CallRecord};
 use crate::api::grpc_status::{self, IntoStatus as _, OrStatus as _};
 use crate::api::proxy::ProxyClient;
 use crate::requests::{OverRate, range_kind, read_kind};
@@ -46,8 +46,7 @@ pub struct RangeStreamReader {
 /// The chunks. The last one has the header, the count and the `more` flag.
 pub fn chunks(
     mut reader: RangeStreamReader,
-    rpc: RpcMethod,
-    call_record: CallRecord,
+    mut call_record: CallRecord,
 ) -> impl Stream<Item = Result<RangeStreamResponse, Status>> + Send {
     async_stream::stream! {
         let (mut position, mut upstream) = (RangeChunks::new(reader.request.clone()), None);
@@ -65,7 +64,7 @@ pub fn chunks(
             };
             let is_last = chunk.header.is_some();
             let message = RangeStreamResponse { range_response: Some(chunk) };
-            rpc.record_response(&message);
+            call_record.record_response_bytes(message.encoded_len());
             yield Ok(message);
             if is_last {
                 call_record.finish(None);

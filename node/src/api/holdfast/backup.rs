@@ -1,8 +1,10 @@
 //! Backup: the archive, for `holdfastctl backup` and `holdfastctl restore`. Archiver: its part of the peer port.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use holdfast_base::metrics::RpcKind::{ServerStream, Unary};
+use holdfast_base::rt;
 use holdfast_base::types::FeatureLevel;
 use holdfast_proto::archive::archiver_server::Archiver as ArchiverApi;
 use holdfast_proto::archive::{ExchangeRequest, FindRequest, FindResponse, MemberState};
@@ -11,14 +13,16 @@ use holdfast_proto::v1::backup_server::Backup;
 use holdfast_proto::v1::backup_update::Update;
 use holdfast_proto::v1::{
     BackupStatusRequest, BackupStatusResponse, BackupUpdate, CreateBaseRequest, DoctorRequest, DrillRequest,
-    FindRevisionRequest, FindRevisionResponse, ListArchiveRequest, PruneArchiveRequest, ReadArchivedKeysRequest,
-    VerifyArchiveRequest,
+    FindRevisionRequest, FindRevisionResponse, KeyringRequest, ListArchiveRequest, PruneArchiveRequest,
+    ReadArchivedHistoryRequest, ReadArchivedKeysRequest, VerifyArchiveRequest,
 };
+use holdfast_store::auth::BuiltinRole;
 use holdfast_store::storage::View;
 use holdfast_store::{mvcc, state};
 use prost::Message;
 use tonic::{Request, Response, Status};
 
+use super::inspect::history_start;
 use super::job::{self, Job};
 use crate::api::ApiOptions;
 use crate::api::call::shutdown::TerminationSignal;
@@ -30,6 +34,7 @@ use crate::member::Member;
 const SERVICE: &str = "holdfast.v1.Backup";
 /// By which a client's clock may be ahead.
 const FUTURE_S_MAX: u64 = 5;
+const STATE_TIMEOUT: Duration = Duration::from_millis(500);
 
 type Updates = job::Updates<BackupUpdate>;
 
@@ -46,6 +51,8 @@ pub struct BackupService {
     doctor: RpcMethod,
     drill: RpcMethod,
     read_keys: RpcMethod,
+    read_history: RpcMethod,
+    keyring: RpcMethod,
 }
 
 impl BackupService {
@@ -55,21 +62,26 @@ impl BackupService {
             context: context.clone(),
             archiver: options.archiver.clone(),
             stopping: TerminationSignal::new(context, options),
-            status: context.rpc(Unary, SERVICE, "Status").served_by_learners(),
+            status: context.rpc(Unary, SERVICE, "Status").for_role(BuiltinRole::Monitor).served_by_learners(),
             find_revision: context.rpc(Unary, SERVICE, "FindRevision").require_role(RequiredRole::User),
-            list: stream("List"),
-            verify: stream("Verify"),
-            create_base: stream("CreateBase"),
-            prune: stream("Prune"),
-            doctor: stream("Doctor"),
-            drill: stream("Drill"),
+            list: stream("List").for_role(BuiltinRole::Monitor),
+            verify: stream("Verify").for_role(BuiltinRole::Backup),
+            create_base: stream("CreateBase").for_role(BuiltinRole::Backup),
+            prune: stream("Prune").for_role(BuiltinRole::Backup),
+            doctor: stream("Doctor").for_role(BuiltinRole::Backup),
+            drill: stream("Drill").for_role(BuiltinRole::Backup),
             read_keys: stream("ReadKeys"),
+            read_history: stream("ReadHistory"),
+            keyring: stream("Keyring"),
         }
     }
 
-    async fn answer_status(&self) -> Result<BackupStatusResponse, Status> {
+    async fn answer_status(&self, call: CallContext) -> Result<BackupStatusResponse, Status> {
         let status = self.archiver.as_ref().map(Archiver::status).unwrap_or_default();
-        Ok(BackupStatusResponse { header: Some(self.context.member().header()?), ..status })
+        // The rest is of use also if the state does not answer.
+        let read = self.context.reads().lookup(call.class, call.deadline, history_start);
+        let history_start = rt::timeout(STATE_TIMEOUT, Box::pin(read)).await.ok().and_then(|read| read.ok()?.ok());
+        Ok(BackupStatusResponse { header: Some(self.context.member().header()?), history_start, ..status })
     }
 
     async fn answer_find_revision(&self, unix_s: u64, call: CallContext) -> Result<FindRevisionResponse, Status> {
@@ -153,9 +165,11 @@ impl Backup for BackupService {
     type DoctorStream = Updates;
     type DrillStream = Updates;
     type ReadKeysStream = Updates;
+    type ReadHistoryStream = Updates;
+    type KeyringStream = Updates;
 
     async fn status(&self, request: Request<BackupStatusRequest>) -> Result<Response<BackupStatusResponse>, Status> {
-        self.status.unary(request, |BackupStatusRequest {}, _call| self.answer_status()).await
+        self.status.unary(request, |BackupStatusRequest {}, call| self.answer_status(call)).await
     }
 
     async fn find_revision(
@@ -211,6 +225,20 @@ impl Backup for BackupService {
         self.stream(&self.read_keys, request, |request, archiver, job| async move {
             let send = |keys| job.send(Ok(Update::Keys(keys)));
             archiver.read_keys(request, &job.progress, send).await.map(Update::Keys)
+        })
+        .await
+    }
+
+    async fn read_history(&self, request: Request<ReadArchivedHistoryRequest>) -> Result<Response<Updates>, Status> {
+        self.stream(&self.read_history, request, |request, archiver, job| async move {
+            archiver.read_history(request, &job.progress).await.map(Update::History)
+        })
+        .await
+    }
+
+    async fn keyring(&self, request: Request<KeyringRequest>) -> Result<Response<Updates>, Status> {
+        self.stream(&self.keyring, request, |request, archiver, job| async move {
+            archiver.change_keyring(&request, &job.progress).await.map(Update::Keyring)
         })
         .await
     }

@@ -11,7 +11,7 @@ use holdfast_proto::v1::{GuardedDeleteRangeRequest, GuardedPutRequest, GuardedTx
 use tonic::{Request, Response, Status};
 
 use crate::api::call::{ApiContext, RpcMethod, guards};
-use crate::api::etcd::kv::KvService;
+use crate::api::etcd::kv::{self, KvService};
 
 const SERVICE: &str = "holdfast.v1.GuardedKv";
 
@@ -38,7 +38,7 @@ impl GuardedKv for GuardedKvService {
         let work = |GuardedPutRequest { guard, put }, call| {
             self.kv.answer_put(put.unwrap_or_default(), guards::from_message(guard), call)
         };
-        self.put.unary(request, work).await
+        self.put.unary_about(request.get_ref().put.as_ref().map(|put| put.key.clone()), request, work).await
     }
 
     async fn delete_range(
@@ -48,13 +48,14 @@ impl GuardedKv for GuardedKvService {
         let work = |GuardedDeleteRangeRequest { guard, delete_range }, call| {
             self.kv.reply_delete_range(delete_range.unwrap_or_default(), guards::from_message(guard), call)
         };
-        self.delete_range.unary(request, work).await
+        let key = request.get_ref().delete_range.as_ref().map(|delete| delete.key.clone());
+        self.delete_range.unary_about(key, request, work).await
     }
 
     async fn txn(&self, request: Request<GuardedTxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let work = |GuardedTxnRequest { guard, txn }, call| {
             self.kv.reply_txn(txn.unwrap_or_default(), guards::from_message(guard), call)
         };
-        self.txn.unary(request, work).await
+        self.txn.unary_about(request.get_ref().txn.as_ref().and_then(kv::first_key), request, work).await
     }
 }

@@ -6,6 +6,7 @@ use holdfast_base::metrics::RpcKind::Unary;
 use holdfast_base::types::FeatureLevel;
 use holdfast_proto::v1::members_server::Members;
 use holdfast_proto::v1::{DecommissionRequest, DecommissionResponse};
+use holdfast_store::auth::BuiltinRole;
 use tonic::{Request, Response, Status};
 
 use crate::api::call::{ApiContext, CallContext, RpcMethod};
@@ -24,7 +25,7 @@ impl MembersService {
         Self {
             context: context.clone(),
             membership: Arc::clone(&options.components.membership),
-            decommission: context.rpc(Unary, "holdfast.v1.Members", "Decommission"),
+            decommission: context.rpc(Unary, "holdfast.v1.Members", "Decommission").for_role(BuiltinRole::Operator),
         }
     }
 
@@ -49,6 +50,6 @@ impl Members for MembersService {
     ) -> Result<Response<DecommissionResponse>, Status> {
         let about = format!("member {}", request.get_ref().name);
         let answer = |request: DecommissionRequest, call| self.answer_decommission(request.name, call);
-        self.decommission.unary_for_resource(about, request, answer).await
+        self.decommission.unary_about(about, request, answer).await
     }
 }

@@ -10,6 +10,7 @@ use holdfast_proto::v1::{
     AbortMigrationRequest, CutoverRequest, FinishMigrationRequest, MigrationStatus, MigrationStatusRequest,
     StartMigrationRequest, VerifyMigrationRequest, VerifyMigrationUpdate,
 };
+use holdfast_store::auth::BuiltinRole;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
@@ -44,7 +45,7 @@ impl MigrationService {
             stopping: TerminationSignal::new(context, options),
             source_reads: Arc::new(Semaphore::new(SOURCE_READS_MAX)),
             start: unary("Start"),
-            status: unary("Status").served_by_learners(),
+            status: unary("Status").for_role(BuiltinRole::Monitor).served_by_learners(),
             verify: context.rpc(ServerStream, SERVICE, "Verify"),
             cutover: unary("Cutover"),
             abort: unary("Abort"),

@@ -4,6 +4,7 @@
 
 pub(super) mod backup;
 pub(super) mod guarded_kv;
+pub(super) mod inspect;
 mod job;
 pub(super) mod members;
 pub(super) mod migration;

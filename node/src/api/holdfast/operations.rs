@@ -1,24 +1,28 @@
-//! Operations: the journal, recent traffic, and the faults of a game day. Also the members' side of the first two.
+//! Operations: the journal, recent traffic, and the faults of a game day. Also the members' side of the monitor.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::metrics::RpcKind::Unary;
 use holdfast_base::rt::{self, InjectedFault};
+use holdfast_base::tls::PeerPortAccess;
 use holdfast_base::types::Revision;
 use holdfast_proto::etcdserverpb::ResponseHeader;
 use holdfast_proto::peer::monitor_server::Monitor as MonitorApi;
-use holdfast_proto::peer::{MemberTrafficRequest, NewEventsRequest, NewEventsResponse};
+use holdfast_proto::peer::{MemberLoad, MemberLoadRequest, MemberTrafficRequest, NewEventsRequest, NewEventsResponse};
 use holdfast_proto::v1::inject_fault_request::Fault;
 use holdfast_proto::v1::operations_server::Operations;
 use holdfast_proto::v1::{
     EventsRequest, EventsResponse, InjectFaultRequest, InjectFaultResponse, MemberTraffic, RecordEventRequest,
-    RecordEventResponse, TrafficRequest, TrafficResponse,
+    RecordEventResponse, SecurityCheck, SecurityRequest, SecurityResponse, TrafficRequest, TrafficResponse,
 };
+use holdfast_store::auth::{self, BuiltinRole, Caller, RequiredAccess};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
-use crate::api::ApiOptions;
 use crate::api::call::{ApiContext, CallContext, RequiredRole, RpcMethod};
+use crate::api::grpc_status::{self, OrStatus as _};
+use crate::api::{ApiOptions, SecurityChecks};
 use crate::journal::Monitor;
 use crate::member::RequestError;
 
@@ -33,6 +37,9 @@ const FAULT_MS_MAX: u32 = 60_000;
 const QUERIES_MAX: usize = 32;
 
 pub struct OperationsService {
+    context: ApiContext,
+    checks: SecurityChecks,
+    peer_port: PeerPortAccess,
     monitor: Monitor,
     allows_gameday: bool,
     queries: Semaphore,
@@ -40,20 +47,25 @@ pub struct OperationsService {
     record_event: RpcMethod,
     traffic: RpcMethod,
     inject_fault: RpcMethod,
+    security: RpcMethod,
 }
 
 impl OperationsService {
     pub fn new(context: &ApiContext, options: &ApiOptions) -> Self {
         let rpc = |method| context.rpc(Unary, SERVICE, method).served_by_learners();
         Self {
+            context: context.clone(),
+            checks: options.security.clone(),
+            peer_port: options.peer_port.clone(),
             monitor: options.monitor.clone(),
             allows_gameday: options.allows_gameday,
             queries: Semaphore::new(QUERIES_MAX),
             // Events may name keys and users. The console polls them, so they are not audited.
-            events: rpc("Events").require_role(RequiredRole::Root),
-            record_event: rpc("RecordEvent"),
+            events: rpc("Events").require_role(RequiredRole::Builtin(BuiltinRole::Monitor)),
+            record_event: rpc("RecordEvent").for_role(BuiltinRole::Operator),
+            security: rpc("Security").for_role(BuiltinRole::Monitor),
             traffic: rpc("Traffic").require_role(RequiredRole::User),
-            inject_fault: rpc("InjectFault"),
+            inject_fault: rpc("InjectFault").for_role(BuiltinRole::Operator),
         }
     }
 
@@ -90,6 +102,25 @@ impl OperationsService {
         let to = if request.to_unix_s == 0 { rt::wall_unix_ms() / 1000 } else { request.to_unix_s };
         let traffic = self.monitor.traffic(to.saturating_sub(request.seconds.into())..to).await;
         Ok(TrafficResponse { header: self.header(), ..traffic })
+    }
+
+    async fn answer_security(&self) -> Result<SecurityResponse, Status> {
+        let _permit = self.queries.try_acquire().map_err(|_busy| RequestError::Overloaded)?;
+        let is_open = !self.context.member().auth_cache().is_enabled();
+        let can_forge = self.context.authenticator().has_forgeable_tokens();
+        let of_state = [
+            ("authentication", is_open.then_some("off, so every client is root; see docs/operate/users.md")),
+            ("peer-port", self.peer_port.open_reason()),
+            ("tokens", can_forge.then_some("a backup can forge them; run `upgrade finish` and `auth rotate`")),
+        ];
+        let checks = Arc::clone(&self.checks);
+        let of_settings = rt::spawn_blocking(move || checks()).await.map_err(|it| Status::internal(it.to_string()))?;
+        let checks = of_state.map(|(name, finding)| (name, finding.map(str::to_owned))).into_iter();
+        let checks = checks.chain(of_settings).map(|(name, finding): (&str, _)| SecurityCheck {
+            name: name.to_owned(),
+            finding: finding.unwrap_or_default(),
+        });
+        Ok(SecurityResponse { header: self.header(), checks: checks.collect() })
     }
 
     fn answer_inject(&self, request: InjectFaultRequest) -> Result<InjectFaultResponse, Status> {
@@ -131,12 +162,16 @@ impl Operations for OperationsService {
         self.traffic.unary(request, |request, _| self.answer_traffic(request)).await
     }
 
+    async fn security(&self, request: Request<SecurityRequest>) -> Result<Response<SecurityResponse>, Status> {
+        self.security.unary(request, |SecurityRequest {}, _| self.answer_security()).await
+    }
+
     async fn inject_fault(
         &self,
         request: Request<InjectFaultRequest>,
     ) -> Result<Response<InjectFaultResponse>, Status> {
         let about = request.get_ref().fault().as_str_name().to_owned();
-        self.inject_fault.unary_for_resource(about, request, |fault, _| async move { self.answer_inject(fault) }).await
+        self.inject_fault.unary_about(about, request, |fault, _| async move { self.answer_inject(fault) }).await
     }
 }
 
@@ -153,5 +188,17 @@ impl MonitorApi for MonitorService {
         let MemberTrafficRequest { envelope, from_unix_s, to_unix_s } = request.into_inner();
         self.0.member().peers().check(envelope.as_ref())?;
         Ok(Response::new(self.0.own_traffic(&(from_unix_s..to_unix_s))))
+    }
+
+    async fn load(&self, request: Request<MemberLoadRequest>) -> Result<Response<MemberLoad>, Status> {
+        self.0.member().peers().check(request.get_ref().envelope.as_ref())?;
+        let MemberLoadRequest { user, caller, .. } = request.get_ref();
+        let (member, needs) = (self.0.member(), [RequiredAccess::Role(BuiltinRole::Monitor)]);
+        let is_monitor =
+            || auth::is_permitted(&*member.store().engine().view(), &Caller::from_wire(caller.as_ref()), &needs);
+        if user.is_none() && member.auth_cache().is_enabled() && !is_monitor().or_status()? {
+            return Err(grpc_status::permission_denied());
+        }
+        Ok(Response::new(self.0.own_load(request.into_inner()).await?))
     }
 }

@@ -13,7 +13,7 @@ use holdfast_proto::v1::tenant::Tenant as TenantKind;
 use holdfast_proto::v1::{
     CountedRange, GetPolicyRequest, LimitStatus, PolicyResponse, SetLimitRequest, SetSwitchRequest, Tenant,
 };
-use holdfast_store::auth::{self, Caller};
+use holdfast_store::auth::{self, BuiltinRole, Caller};
 use holdfast_store::mvcc::{self, RevisionBounds};
 use holdfast_store::policy::{self, Usage, describe_switch, describe_tenant, feature_name, tenant_of};
 use holdfast_store::state::command;
@@ -45,7 +45,12 @@ pub struct PolicyService {
 impl PolicyService {
     pub fn new(context: &ApiContext) -> Self {
         let rpc = |method| context.rpc(Unary, "holdfast.v1.Policy", method);
-        Self { context: context.clone(), set_limit: rpc("SetLimit"), set_switch: rpc("SetSwitch"), get: rpc("Get") }
+        Self {
+            context: context.clone(),
+            set_limit: rpc("SetLimit").for_role(BuiltinRole::Operator),
+            set_switch: rpc("SetSwitch").for_role(BuiltinRole::Operator),
+            get: rpc("Get").for_role(BuiltinRole::Monitor),
+        }
     }
 
     async fn answer_set_limit(&self, request: SetLimitRequest, call: CallContext) -> Result<PolicyResponse, Status> {
@@ -218,12 +223,12 @@ fn invalid(detail: &str) -> Status {
 impl PolicyApi for PolicyService {
     async fn set_limit(&self, request: Request<SetLimitRequest>) -> Result<Response<PolicyResponse>, Status> {
         let about = describe_tenant(request.get_ref().limit.as_ref().and_then(|limit| limit.tenant.as_ref()));
-        self.set_limit.unary_for_resource(about, request, |limit, call| self.answer_set_limit(limit, call)).await
+        self.set_limit.unary_about(about, request, |limit, call| self.answer_set_limit(limit, call)).await
     }
 
     async fn set_switch(&self, request: Request<SetSwitchRequest>) -> Result<Response<PolicyResponse>, Status> {
         let about = describe_switch_request(request.get_ref());
-        self.set_switch.unary_for_resource(about, request, |switch, call| self.answer_set_switch(switch, call)).await
+        self.set_switch.unary_about(about, request, |switch, call| self.answer_set_switch(switch, call)).await
     }
 
     async fn get(&self, request: Request<GetPolicyRequest>) -> Result<Response<PolicyResponse>, Status> {

@@ -3,13 +3,13 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::Stream;
 use holdfast_base::metrics::RpcKind::{ServerStream, Unary};
-use holdfast_base::types::{KeyRange, RangeEnd};
+use holdfast_base::types::KeyRange;
 use holdfast_proto::v1::scrub_server::Scrub;
 use holdfast_proto::v1::scrub_update::Update;
 use holdfast_proto::v1::{LastScrubRequest, LastScrubResponse, RunScrubRequest, ScrubUpdate};
+use holdfast_store::auth::BuiltinRole;
 use tonic::{Request, Response, Status};
 
 use crate::api::ApiOptions;
@@ -34,8 +34,8 @@ impl ScrubService {
             context: context.clone(),
             scrubber: Arc::clone(&options.components.scrubber),
             stopping: TerminationSignal::new(context, options),
-            run: context.rpc(ServerStream, SERVICE, "Run"),
-            last: context.rpc(Unary, SERVICE, "Last"),
+            run: context.rpc(ServerStream, SERVICE, "Run").for_role(BuiltinRole::Operator),
+            last: context.rpc(Unary, SERVICE, "Last").for_role(BuiltinRole::Monitor),
         }
     }
 
@@ -43,17 +43,6 @@ impl ScrubService {
         let member = self.context.member();
         Ok(LastScrubResponse { header: Some(member.header()?), ..self.scrubber.newest_scrub().await })
     }
-}
-
-/// All keys with this prefix.
-fn keys_with_prefix(prefix: &Bytes) -> KeyRange {
-    let last = prefix.iter().rposition(|byte| *byte != 0xFF);
-    let end = last.map_or(RangeEnd::Unbounded, |last| {
-        let mut end = prefix[..=last].to_vec();
-        end[last] += 1;
-        RangeEnd::Before(end.into())
-    });
-    KeyRange { start: prefix.clone(), end }
 }
 
 /// One message for each range, then the result. Ends when the client is gone.
@@ -70,7 +59,7 @@ fn updates(
             context.read_barrier(&call).await?;
         }
         let pace = if request.paced { Pace::Background } else { Pace::Full };
-        let mut pass = ScrubPass::new(Arc::clone(&scrubber), &keys_with_prefix(&request.prefix), pace);
+        let mut pass = ScrubPass::new(Arc::clone(&scrubber), &KeyRange::of_prefix(request.prefix.clone()), pace);
         while let Some(range) = pass.next().await? {
             yield ScrubUpdate { update: Some(Update::Range(range)) };
         }
@@ -120,18 +109,5 @@ impl Scrub for ScrubService {
 
     async fn last(&self, request: Request<LastScrubRequest>) -> Result<Response<LastScrubResponse>, Status> {
         self.last.unary(request, |LastScrubRequest {}, _call| self.answer_last()).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn prefix_is_a_range_of_keys() {
-        let end = |prefix: &'static [u8]| keys_with_prefix(&Bytes::from_static(prefix)).end;
-        assert_eq!(end(b"ab"), RangeEnd::Before(Bytes::from_static(b"ac")));
-        assert_eq!(end(b"a\xFF"), RangeEnd::Before(Bytes::from_static(b"b")));
-        assert_eq!((end(b""), end(b"\xFF\xFF")), (RangeEnd::Unbounded, RangeEnd::Unbounded));
     }
 }

@@ -13,8 +13,8 @@ use holdfast_proto::utc_text;
 use holdfast_proto::v1::topology_member::Role;
 use holdfast_proto::v1::topology_server::Topology as TopologyApi;
 use holdfast_proto::v1::{
-    Availability, DescribeRequest, DescribeResponse, Problem, ReplicationStatus, TopologyMember, TopologyRequest,
-    TopologyResponse, ZoneQuorum,
+    Availability, DescribeRequest, DescribeResponse, MemberSpace, Problem, ReplicationStatus, TopologyMember,
+    TopologyRequest, TopologyResponse, ZoneQuorum,
 };
 use holdfast_store::auth::{Caller, RequiredAccess};
 use tonic::{Request, Response, Status};
@@ -22,7 +22,8 @@ use tonic::{Request, Response, Status};
 use crate::api::ApiOptions;
 use crate::api::call::{ApiContext, CallContext, RequiredRole, RpcMethod};
 use crate::archive::Archiver;
-use crate::health::{self, MemberHealth, Remedy};
+use crate::control::Space;
+use crate::health::{self, MemberHealth, Remedy, SpaceStatus};
 use crate::member::Deadline;
 use crate::replication::Replicator;
 
@@ -37,6 +38,7 @@ pub struct TopologyService {
     peer_port: PeerPortAccess,
     archiver: Option<Archiver>,
     replicator: Arc<Replicator>,
+    space: Arc<Space>,
 }
 
 impl TopologyService {
@@ -47,8 +49,8 @@ impl TopologyService {
         };
         let (tls, archiver) = (options.metrics.tls.clone(), options.archiver.clone());
         let (topology, describe, peer_port) = (method("Topology"), method("Describe"), options.peer_port.clone());
-        let replicator = Arc::clone(&options.replicator);
-        Self { context: context.clone(), topology, describe, tls, peer_port, archiver, replicator }
+        let (replicator, space) = (Arc::clone(&options.replicator), Arc::clone(&options.components.space));
+        Self { context: context.clone(), topology, describe, tls, peer_port, archiver, replicator, space }
     }
 
     fn description(&self) -> Result<DescribeResponse, Status> {
@@ -102,6 +104,14 @@ impl TopologyService {
         is_found.then(|| health::Problem::new(text, Remedy::TOKENS))
     }
 
+    fn name_largest_prefixes(&self, problems: &mut [health::Problem], caller: &Caller) {
+        if let Some(problem) = problems.iter_mut().find(|problem| problem.remedy == Remedy::SPACE_ALARM)
+            && let Some(largest) = self.space.largest_prefixes().filter(|_| self.context.is_monitor(caller))
+        {
+            problem.text = format!("{}; largest: {largest}", problem.text);
+        }
+    }
+
     /// Requires a user only while there is a leader: without one no tokens are issued, and operators need this call
     /// most.
     async fn answer(&self, request: TopologyRequest, call: CallContext) -> Result<TopologyResponse, Status> {
@@ -118,10 +128,11 @@ impl TopologyService {
         local.extend(self.archiver.iter().flat_map(Archiver::problems));
         local.extend(self.replicator.problems().into_iter().chain(context.migrator().problem()));
         local.extend(self.peer_port_problem().into_iter().chain(self.token_problem()));
-        let shared = assessment.outage().into_iter().chain(found.warnings.clone());
+        let mut shared: Vec<_> = assessment.outage().into_iter().chain(found.warnings.clone()).collect();
+        self.name_largest_prefixes(&mut shared, &call.caller);
         // The peers of a member that a game day has cut off do not know the reason.
         let to_wire = |it: health::Problem| problem_to_wire(it.clone(), it.remedy == Remedy::GAMEDAY);
-        let problems = shared.map(to_wire).chain(local.iter().map(|it| problem_to_wire(it.clone(), true)));
+        let problems = shared.into_iter().map(to_wire).chain(local.iter().map(|it| problem_to_wire(it.clone(), true)));
         let alarms: BTreeSet<_> =
             context.member().alarms().iter().flatten().map(|alarm| alarm.alarm().as_str_name()).collect();
         let replication = context.member().replication();
@@ -216,6 +227,11 @@ fn member_to_wire(found: health::TopologyMember) -> TopologyMember {
         lag_entries: found.lag_entries,
         is_replaying: found.is_replaying,
         memory: found.memory,
+        space: found.space.map(|SpaceStatus { state_bytes, quota_bytes, free_bytes, .. }| MemberSpace {
+            state_bytes,
+            quota_bytes,
+            free_bytes,
+        }),
         client_urls: found.entry.member.client_urls,
         peer_urls: found.entry.member.peer_urls,
     }

@@ -6,6 +6,7 @@ use holdfast_base::metrics::RpcKind::Unary;
 use holdfast_proto::log::outcome::Result as Outcome;
 use holdfast_proto::v1::upgrade_server::Upgrade as UpgradeApi;
 use holdfast_proto::v1::{FinishUpgradeRequest, FinishUpgradeResponse};
+use holdfast_store::auth::BuiltinRole;
 use tonic::{Request, Response, Status};
 
 use crate::api::ApiOptions;
@@ -23,7 +24,7 @@ impl UpgradeService {
         Self {
             context: context.clone(),
             membership: Arc::clone(&options.components.membership),
-            finish: context.rpc(Unary, "holdfast.v1.Upgrade", "Finish"),
+            finish: context.rpc(Unary, "holdfast.v1.Upgrade", "Finish").for_role(BuiltinRole::Operator),
         }
     }
 

@@ -149,9 +149,13 @@ impl Peer for PeerService {
         let (metadata, _, request) = request.into_parts();
         self.member.peers().check(request.envelope.as_ref())?;
         let deadline = self.deadline(&metadata);
-        let term = self.leases.lease_remaining_as_leader(LeaseId(request.lease_id), deadline).await?;
-        let (remaining, granted) = term.map_or((-1, 0), |term| (term.remaining_s, term.granted_s));
-        Ok(Response::new(peer::LeaseRemainingResponse { remaining, granted }))
+        let ids: Vec<_> = std::iter::once(request.lease_id).chain(request.more_lease_ids).map(LeaseId).collect();
+        let mut answers = self.leases.remaining_as_leader(&ids, deadline).await?.into_iter().map(|ttl| {
+            let (remaining, granted) = ttl.map_or((-1, 0), |ttl| (ttl.remaining_s, ttl.granted_s));
+            peer::LeaseRemainingResponse { remaining, granted, more: Vec::new() }
+        });
+        let first = answers.next().unwrap_or_default();
+        Ok(Response::new(peer::LeaseRemainingResponse { more: answers.collect(), ..first }))
     }
 
     async fn change_members(

@@ -93,7 +93,7 @@ async fn admit(context: &ApiContext, head: &mut request::Parts, log_limit: &rt::
         served_revision: Revision(call.served_revision),
     });
     match call.certificate_name {
-        Some(common_name) => extensions.insert(net::ClientCertificate { common_name }),
+        Some(user_name) => extensions.insert(net::ClientCertificate { user_name }),
         None => extensions.remove::<net::ClientCertificate>(),
     };
     if call.is_token_valid

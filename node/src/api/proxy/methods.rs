@@ -26,6 +26,7 @@ pub(super) fn kind_of(path: &str) -> Option<MethodKind> {
         | ("etcdserverpb.Cluster", "MemberList")
         | ("etcdserverpb.Auth", "Authenticate" | "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList")
         | ("holdfast.v1.Backup", "FindRevision")
+        | ("holdfast.v1.Inspect", "List" | "Usage" | "History" | "Diff" | "Locks" | "Leases")
         | ("holdfast.v1.Policy", "Get")
         | ("v3electionpb.Election", "Leader") => MethodKind::Read,
         ("v3electionpb.Election", "Observe") => MethodKind::Subscription,
@@ -74,7 +75,8 @@ mod tests {
                 let path = format!("/{}/{}", service.full_name(), method.name());
                 let is_local = method.is_client_streaming()
                     || local.contains(&service.name())
-                    || path.ends_with("Migration/Status");
+                    || path.ends_with("Migration/Status")
+                    || path.ends_with("Inspect/Load");
                 assert_eq!(kind_of(&path).is_none(), is_local, "{path}");
             }
         }

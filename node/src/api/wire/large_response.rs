@@ -149,7 +149,7 @@ impl<A: LargeResponse> Reply<A> {
         Self::of_kind(response, kind, &mut || view.count_bytes(PIECE_BYTES).or_status())
     }
 
-    /// For the response of a read of one key.
+    /// For the response of a read of one key, or of one page.
     pub fn of_key(response: A) -> Result<Self, Status> {
         Self::of_kind(response, ResponseKind::ShortRead, &mut || Ok(()))
     }
@@ -257,6 +257,19 @@ impl LargeResponse for LeaseLeasesResponse {
         self.leases.len()
     }
 }
+
+/// The responses of Inspect are pages, so only their bytes count.
+macro_rules! pages {
+    ($($page:ident),*) => {$(
+        impl LargeResponse for holdfast_proto::v1::$page {
+            fn rows(&self) -> usize {
+                0
+            }
+        }
+    )*};
+}
+
+pages!(ListResponse, UsageResponse, HistoryResponse, DiffResponse, LocksResponse, ListLeasesResponse);
 
 /// A response that is sent in pieces. Cheap to clone; clones share it.
 #[derive(Clone)]

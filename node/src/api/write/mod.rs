@@ -69,6 +69,7 @@ impl ApiContext {
         };
         if tenants.is_some() {
             self.require_primary(call).await?;
+            command.client_address = self.encoded_address(call);
         }
         if let Some(keyed) = &call.idempotency {
             self.require_level(call, grpc_status::keys_need_upgrade).await?;
@@ -233,10 +234,9 @@ impl ApiContext {
             return Ok(());
         }
         // The entries that were missing may have enabled authentication, or revoked the role.
-        let need = match (call.required_role, &call.caller) {
-            (RequiredRole::Root, _) => RequiredAccess::Root,
-            (RequiredRole::User, Caller::Anonymous) => RequiredAccess::User,
-            (RequiredRole::User | RequiredRole::Nothing, _) => return Ok(()),
+        let lacks_user = call.required_role == RequiredRole::User && call.caller == Caller::Anonymous;
+        let Some(need) = call.required_role.administration().or(lacks_user.then_some(RequiredAccess::User)) else {
+            return Ok(());
         };
         self.authenticator().authorize_locally(&call.caller, &[need])
     }

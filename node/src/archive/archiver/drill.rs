@@ -62,6 +62,7 @@ impl Archiver {
         progress: &Progress,
     ) -> Result<(), ArchiveError> {
         let position = self.summary().position.unwrap_or_default();
+        report.problems.extend(archive.verify_keyring().await?);
         let mut inspected = self.inspect(archive, progress).await?;
         report.gaps = inspected.catalog.inspection(inspected.archived).gaps;
         let no_base = || ArchiveError::Local("the archive has no base".to_owned());

@@ -163,6 +163,11 @@ impl Archiver {
         let damage = match self.archive().ok()?.without_retries().get_base(key).await {
             Ok(_) => None,
             Err(error) if error.is_damage() => Some(error.to_string()),
+            // Otherwise a follower with a wrong key would be noticed only when it becomes the leader.
+            Err(error @ ArchiveError::Key(_)) => {
+                self.inner.knowledge.lock().maintenance_error = Some(Failure::new(&error, 2 * BASE_CHECK_INTERVAL));
+                return None;
+            }
             Err(_) => return None,
         };
         let is_separate = damage.is_some() && self.is_only_elsewhere(key).await;
@@ -324,7 +329,7 @@ mod tests {
             upkeep_unix_ms,
             ..Summary::default()
         };
-        let location = StoreLocation { url: String::new(), options_file: None };
+        let location = StoreLocation::new("");
         due_tasks(&knowledge, &ArchiveSettings::new(location), applied)
     }
 

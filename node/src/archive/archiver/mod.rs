@@ -11,6 +11,7 @@
 
 mod drill;
 mod exchange;
+mod key_history;
 mod knowledge;
 mod log_end;
 mod log_upload;
@@ -30,7 +31,7 @@ use tokio::sync::Semaphore;
 
 use self::knowledge::ArchiveState;
 pub use self::scratch::Scratch;
-use crate::archive::{Archive, ArchiveError, ObjectStore, Retention, StoreLocation, Workspace};
+use crate::archive::{Archive, ArchiveError, ArchiveStore, Retention, StoreLocation, Workspace};
 use crate::health::Health;
 use crate::member::Member;
 use crate::raft::PurgeHold;
@@ -71,7 +72,7 @@ pub struct ArchiverDeps {
     pub settings: ArchiveSettings,
     /// For listings of the archive.
     pub cluster_name: String,
-    pub store: Arc<dyn ObjectStore>,
+    pub store: ArchiveStore,
     pub scratch: Scratch,
     pub purge_hold: PurgeHold,
     pub metrics: ArchiveMetrics,
@@ -132,7 +133,7 @@ impl Archiver {
             return Err(ArchiveError::Local("the cluster has not started yet".to_owned()));
         }
         let timeline = Archive::timeline_of(self.member().peers().cluster(), history_id);
-        Ok(Archive::new(Arc::clone(&self.inner.deps.store), &timeline))
+        Ok(Archive::new(&self.inner.deps.store, &timeline))
     }
 
     fn member_name(&self) -> String {

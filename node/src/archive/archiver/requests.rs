@@ -5,9 +5,11 @@ use std::sync::Arc;
 use holdfast_base::rt;
 use holdfast_proto::etcdserverpb::RangeRequest;
 use holdfast_proto::v1::doctor_check::Result as CheckResult;
+use holdfast_proto::v1::keyring_request::Action;
 use holdfast_proto::v1::verify_archive_request::Level;
 use holdfast_proto::v1::{
-    ArchiveListing, ArchivedKeys, DoctorCheck, DoctorReport, PruneReport, ReadArchivedKeysRequest, VerifyReport,
+    ArchiveListing, ArchivedKeys, DoctorCheck, DoctorReport, KeyringListing, KeyringRequest, PruneReport,
+    ReadArchivedKeysRequest, VerifyReport,
 };
 use holdfast_store::mvcc::{RangeChunks, RangeCounts};
 use tokio::sync::OwnedSemaphorePermit;
@@ -49,6 +51,21 @@ impl Archiver {
         self.prune_listed(&archive, &mut inspected, is_dry_run, progress).await
     }
 
+    pub async fn change_keyring(
+        &self,
+        request: &KeyringRequest,
+        progress: &Progress,
+    ) -> Result<KeyringListing, ArchiveError> {
+        progress.begin("reading the keyring", 0);
+        let listing = self.archive()?.change_keyring(request).await?;
+        if request.action() != Action::List {
+            let ids: Vec<&str> = listing.master_keys.iter().map(|master| master.id.as_str()).collect();
+            let (action, master_keys) = (request.action().as_str_name(), ids.join(","));
+            tracing::info!(event = "archive", action, master_keys, "keyring changed");
+        }
+        Ok(listing)
+    }
+
     pub async fn doctor(&self, progress: &Progress) -> Result<DoctorReport, ArchiveError> {
         progress.begin("testing the store", 0);
         self.exchange_with_all().await;
@@ -82,7 +99,7 @@ impl Archiver {
             let _not_yet = self.flush().await;
             self.archive()?.passing_unreadable()
         } else if all.contains(&timeline) {
-            Archive::new(Arc::clone(&self.inner.deps.store), &timeline).passing_unreadable()
+            Archive::new(&self.inner.deps.store, &timeline).passing_unreadable()
         } else {
             return Err(ArchiveError::Local(format!(
                 "no timeline {timeline} in the archive: it has {}",

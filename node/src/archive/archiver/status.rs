@@ -44,17 +44,17 @@ impl Archiver {
         let (lag_ms, summary) = (self.lag_ms(), self.summary());
         let archived = summary.position.map_or(0, |position| position.revision);
         let mut status = BackupStatusResponse {
-            header: None,
             url: self.settings().location.url.clone(),
             timeline: self.archive().map(|archive| archive.timeline().to_owned()).unwrap_or_default(),
             is_restorable: is_shared && self.inner.knowledge.lock().is_restorable(),
             revision: archived.max(summary.base.as_ref().map_or(0, |base| base.revision)),
+            is_encrypted: self.settings().location.keys.is_any(),
             lag_ms,
             base: summary.base,
             inspection: summary.inspection,
             last_drill: summary.drill,
             drill_passed_unix_ms: summary.drill_passed_unix_ms,
-            warnings: Vec::new(),
+            ..BackupStatusResponse::default()
         };
         status.warnings = self.warnings(&status, summary.damage.map(|damage| damage.detail));
         status

@@ -1,8 +1,11 @@
 //! The interface to object stores.
 
+mod doctor;
 mod memory;
 #[cfg(not(madsim))]
 mod remote;
+#[cfg(not(madsim))]
+mod versions;
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
@@ -15,23 +18,25 @@ use futures::future::BoxFuture;
 pub use self::memory::MemoryObjectStore;
 #[cfg(not(madsim))]
 pub use self::remote::RemoteStores;
+use super::KeySources;
 
 /// What a member needs to read archives, also if it has none of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreAccess {
     /// See [`StoreLocation::options_file`].
     pub options_file: Option<PathBuf>,
+    pub keys: KeySources,
     /// For drills and other restores on a member.
     pub scratch_dir: PathBuf,
 }
 
 impl StoreAccess {
     pub fn new(data_dir: &Path) -> Self {
-        Self { options_file: None, scratch_dir: data_dir.join("scratch") }
+        Self { options_file: None, keys: KeySources::default(), scratch_dir: data_dir.join("scratch") }
     }
 
     pub fn location(&self, url: &str) -> StoreLocation {
-        StoreLocation { url: url.to_owned(), options_file: self.options_file.clone() }
+        StoreLocation { options_file: self.options_file.clone(), keys: self.keys.clone(), ..StoreLocation::new(url) }
     }
 }
 
@@ -42,6 +47,16 @@ pub struct StoreLocation {
     pub url: String,
     /// Lines of `NAME=value`, which override the environment.
     pub options_file: Option<PathBuf>,
+    /// With any, the archive is encrypted.
+    pub keys: KeySources,
+    /// Reads a bucket with versions as it was at this time.
+    pub as_of_unix_ms: Option<u64>,
+}
+
+impl StoreLocation {
+    pub fn new(url: &str) -> Self {
+        Self { url: url.to_owned(), options_file: None, keys: KeySources::default(), as_of_unix_ms: None }
+    }
 }
 
 /// Returns the URL without a slash at the end, or what was expected.

@@ -10,15 +10,17 @@ use bytes::Bytes;
 use futures::{FutureExt as _, TryStreamExt as _};
 use holdfast_base::env::{RealDisk, read_file};
 use holdfast_base::rt::IsolatedRuntime;
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ObjectStoreExt as _, RetryConfig};
+use object_store::{ClientOptions, GetOptions, ObjectStoreExt as _, RetryConfig};
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 
+use super::versions::Versions;
 use super::{ObjectInfo, ObjectStore, ObjectStoreFactory, PutMode, StoreCall, StoreError, StoreLocation};
 use crate::archive::objects::{CHUNK_TIMEOUT, OBJECT_BYTES_MAX};
 
@@ -38,7 +40,11 @@ pub struct RemoteStores;
 impl ObjectStoreFactory for RemoteStores {
     fn open(&self, location: &StoreLocation) -> Arc<dyn ObjectStore> {
         let client = Arc::new(Client { location: location.clone(), connected: Mutex::default() });
-        Arc::new(RemoteStore { client, runtime: IsolatedRuntime::new("archive", CALLS_MAX) })
+        let store = RemoteStore { client, runtime: IsolatedRuntime::new("archive", CALLS_MAX) };
+        match location.as_of_unix_ms {
+            Some(before_unix_ms) => Arc::new(EarlierStore { store, before_unix_ms, versions: OnceCell::new() }),
+            None => Arc::new(store),
+        }
     }
 }
 
@@ -72,12 +78,7 @@ impl Client {
             let files = LocalFileSystem::new_with_prefix(dir).map_err(|error| describe(&error))?;
             return Ok(Arc::new(files.with_fsync(true)));
         }
-        let options = match &self.location.options_file {
-            Some(path) => read_file(&RealDisk, path, OPTIONS_BYTES_MAX)
-                .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-                .map_err(|error| format!("options file unreadable: {}: {error}", path.display()))?,
-            None => String::new(),
-        };
+        let options = self.options_text()?;
         let mut connected = self.connected.lock();
         if let Some((_, backend)) = connected.as_ref().filter(|(known, _)| *known == options) {
             return Ok(Arc::clone(backend));
@@ -85,6 +86,14 @@ impl Client {
         let backend = connect(url, &parse_options(&options, url)?)?;
         *connected = Some((options, Arc::clone(&backend)));
         Ok(backend)
+    }
+
+    /// Blocks.
+    fn options_text(&self) -> Result<String, String> {
+        let Some(path) = &self.location.options_file else { return Ok(String::new()) };
+        read_file(&RealDisk, path, OPTIONS_BYTES_MAX)
+            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+            .map_err(|error| format!("options file unreadable: {}: {error}", path.display()))
     }
 }
 
@@ -110,38 +119,61 @@ fn parse_options(text: &str, url: &str) -> Result<Vec<StoreOption>, String> {
     Ok(options)
 }
 
+/// The URL of the bucket, and the prefix in it.
+fn split_url(url: &str) -> (&str, &str) {
+    let start = url.find("://").map_or(0, |scheme| scheme + 3);
+    url[start..].find('/').map_or((url, ""), |slash| (&url[..start + slash], &url[start + slash + 1..]))
+}
+
+/// Builds the client of a bucket. A macro, because the builders have no common trait.
+macro_rules! build {
+    ($builder:ty, $bucket:expr, $options:expr) => {{
+        holdfast_base::tls::install_default_provider();
+        // Callers repeat failed calls, and report them meanwhile.
+        let retry = RetryConfig { max_retries: 2, retry_timeout: Duration::from_secs(5), ..RetryConfig::default() };
+        let mut builder = <$builder>::from_env().with_url($bucket).with_retry(retry);
+        // The library's default of 30 s for a whole request is shorter than the callers' timeouts.
+        let timeout = "timeout".parse().map_err(|error| describe(&error))?;
+        builder = builder.with_config(timeout, format!("{}s", CHUNK_TIMEOUT.as_secs()));
+        for (number, name, value) in $options {
+            // Without the name, which may be a part of a secret.
+            let key = name.parse().map_err(|_| format!("invalid options file: unknown name in line {number}"))?;
+            builder = builder.with_config(key, value);
+        }
+        builder.build().map_err(|error| describe(&error))?
+    }};
+}
+
 fn connect(url: &str, options: &[StoreOption]) -> Result<Backend, String> {
-    holdfast_base::tls::install_default_provider();
-    let (scheme, rest) = url.split_once("://").unwrap_or_default();
-    let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-    // Callers repeat failed calls, and report them meanwhile.
-    let retry = RetryConfig { max_retries: 2, retry_timeout: Duration::from_secs(5), ..RetryConfig::default() };
-    // The builders have no common trait.
-    macro_rules! build {
-        ($builder:ty) => {{
-            let mut builder = <$builder>::from_env().with_url(format!("{scheme}://{bucket}")).with_retry(retry);
-            // The library's default of 30 s for a whole request is shorter than the callers' timeouts.
-            let timeout = "timeout".parse().map_err(|error| describe(&error))?;
-            builder = builder.with_config(timeout, format!("{}s", CHUNK_TIMEOUT.as_secs()));
-            for (number, name, value) in options {
-                // Without the name, which may be a part of a secret.
-                let key = name.parse().map_err(|_| format!("invalid options file: unknown name in line {number}"))?;
-                builder = builder.with_config(key, value);
-            }
-            let store = builder.build().map_err(|error| describe(&error))?;
-            Ok(Arc::new(PrefixStore::new(store, Path::parse(prefix).map_err(|error| describe(&error))?)))
-        }};
-    }
-    match scheme {
-        "s3" => build!(AmazonS3Builder),
-        "gs" => build!(GoogleCloudStorageBuilder),
-        "az" => build!(MicrosoftAzureBuilder),
-        _ => Err(format!("unknown scheme: {scheme}")),
-    }
+    let (bucket, prefix) = split_url(url);
+    let prefix = Path::parse(prefix).map_err(|error| describe(&error))?;
+    Ok(match url.split_once("://").unwrap_or_default().0 {
+        "s3" => Arc::new(PrefixStore::new(build!(AmazonS3Builder, bucket, options), prefix)),
+        "gs" => Arc::new(PrefixStore::new(build!(GoogleCloudStorageBuilder, bucket, options), prefix)),
+        "az" => Arc::new(PrefixStore::new(build!(MicrosoftAzureBuilder, bucket, options), prefix)),
+        scheme => return Err(format!("unknown scheme: {scheme}")),
+    })
+}
+
+async fn list_versions(client: Arc<Client>, before_unix_ms: u64) -> Result<Versions, String> {
+    let url = client.location.url.clone();
+    let text = holdfast_base::rt::spawn_blocking(move || client.options_text()).await;
+    let options = parse_options(&text.map_err(|error| error.to_string())??, &url)?;
+    let (bucket, prefix) = split_url(&url);
+    let s3 = build!(AmazonS3Builder, bucket, &options);
+    // The builder keeps its settings for HTTP to itself, so they are collected in the same way.
+    let from_environment = std::env::vars().filter(|(name, _)| name.starts_with("AWS_"));
+    let named = from_environment.chain(options.into_iter().map(|(_, name, value)| (name, value)));
+    let http = named.fold(ClientOptions::new(), |http, (name, value)| match name.to_ascii_lowercase().parse() {
+        Ok(AmazonS3ConfigKey::Client(key)) => http.with_config(key, value),
+        _ => http,
+    });
+    let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
+    Versions::list(&s3, &http, &prefix, before_unix_ms).await
 }
 
 /// The error with its last cause, which the library's own text leaves out.
-fn describe(error: &(dyn Error + 'static)) -> String {
+pub(super) fn describe(error: &(dyn Error + 'static)) -> String {
     let text = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
     let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last().map(ToString::to_string);
     let short: String = text.chars().take(ERROR_CHARS_MAX).collect();
@@ -188,6 +220,17 @@ impl RemoteStore {
         });
         async move { running.await.map_err(failed)? }.boxed()
     }
+
+    fn get_version(&self, key: &str, version: Option<String>) -> StoreCall<'_, Bytes> {
+        self.call(key, |backend, path| async move {
+            match backend.get_opts(&path, GetOptions { version, ..GetOptions::default() }).await {
+                Err(object_store::Error::NotFound { .. }) => Err(StoreError::NotFound),
+                // No object of ours is that large. The caller finds the empty content damaged.
+                Ok(object) if object.meta.size > 2 * OBJECT_BYTES_MAX as u64 => Ok(Bytes::new()),
+                object => Ok(object?.bytes().await?),
+            }
+        })
+    }
 }
 
 impl ObjectStore for RemoteStore {
@@ -208,14 +251,7 @@ impl ObjectStore for RemoteStore {
     }
 
     fn get<'a>(&'a self, key: &'a str) -> StoreCall<'a, Bytes> {
-        self.call(key, |backend, path| async move {
-            match backend.get(&path).await {
-                Err(object_store::Error::NotFound { .. }) => Err(StoreError::NotFound),
-                // No object of ours is that large. The caller finds the empty content damaged.
-                Ok(object) if object.meta.size > 2 * OBJECT_BYTES_MAX as u64 => Ok(Bytes::new()),
-                object => Ok(object?.bytes().await?),
-            }
-        })
+        self.get_version(key, None)
     }
 
     fn list<'a>(&'a self, dir: &'a str) -> StoreCall<'a, Vec<ObjectInfo>> {
@@ -248,6 +284,53 @@ impl ObjectStore for RemoteStore {
     }
 }
 
+/// A bucket with versions, as it was before a time.
+#[derive(Debug)]
+struct EarlierStore {
+    store: RemoteStore,
+    before_unix_ms: u64,
+    versions: OnceCell<Versions>,
+}
+
+impl EarlierStore {
+    async fn versions(&self) -> Result<&Versions, StoreError> {
+        let list = async || {
+            let listing = self.store.runtime.run(list_versions(Arc::clone(&self.store.client), self.before_unix_ms));
+            listing.await.map_err(|error| error.to_string())?
+        };
+        self.versions.get_or_try_init(list).await.map_err(StoreError::Failed)
+    }
+
+    fn read_only<'a>() -> StoreCall<'a, ()> {
+        std::future::ready(Err(StoreError::Failed("an earlier state of a bucket cannot be changed".to_owned()))).boxed()
+    }
+}
+
+impl ObjectStore for EarlierStore {
+    fn put<'a>(&'a self, _key: &'a str, _data: Bytes, _mode: PutMode) -> StoreCall<'a, ()> {
+        Self::read_only()
+    }
+
+    fn get<'a>(&'a self, key: &'a str) -> StoreCall<'a, Bytes> {
+        Box::pin(async move {
+            let version = self.versions().await?.version_id(key).ok_or(StoreError::NotFound)?;
+            self.store.get_version(key, Some(version)).await
+        })
+    }
+
+    fn list<'a>(&'a self, dir: &'a str) -> StoreCall<'a, Vec<ObjectInfo>> {
+        Box::pin(async move { Ok(self.versions().await?.objects(dir).collect()) })
+    }
+
+    fn list_dirs<'a>(&'a self, dir: &'a str) -> StoreCall<'a, Vec<String>> {
+        Box::pin(async move { Ok(self.versions().await?.dirs(dir)) })
+    }
+
+    fn delete<'a>(&'a self, _key: &'a str) -> StoreCall<'a, ()> {
+        Self::read_only()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -276,7 +359,7 @@ mod tests {
     async fn missing_directory_is_not_created() {
         let folder = tempfile::tempdir().unwrap();
         let dir = folder.path().join("volume");
-        let store = RemoteStores.open(&StoreLocation { url: format!("file://{}", dir.display()), options_file: None });
+        let store = RemoteStores.open(&StoreLocation::new(&format!("file://{}", dir.display())));
         let error = store.put("a/b", Bytes::new(), PutMode::Create).await.unwrap_err();
         assert!(error.to_string().contains("directory not found") && !dir.exists(), "{error}");
     }

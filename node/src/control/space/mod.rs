@@ -37,6 +37,7 @@
 
 pub mod alarm;
 pub mod history_rewrite;
+pub mod largest_prefixes;
 pub mod pinned_files;
 pub mod start_reserve;
 
@@ -73,11 +74,17 @@ pub struct Space {
     writes: Arc<Writes>,
     /// As of their last check.
     pinned: Mutex<PinnedFiles>,
+    largest_prefixes: Mutex<Option<String>>,
 }
 
 impl Space {
     pub fn new(member: Arc<Member>, health: Arc<Health>, writes: Arc<Writes>) -> Self {
-        Self { member, health, writes, pinned: Mutex::default() }
+        Self { member, health, writes, pinned: Mutex::default(), largest_prefixes: Mutex::default() }
+    }
+
+    /// For people, while the quota is nearly used up or the alarm is raised. It names keys, so only root may see it.
+    pub fn largest_prefixes(&self) -> Option<String> {
+        self.largest_prefixes.lock().clone()
     }
 
     /// Rewrites the state's files without deleted rows. Holds `permit` until then, even if the caller is dropped.

@@ -29,6 +29,14 @@ const REPORTED_PINNED_BYTES_MIN: u64 = 16 * MIB;
 /// Maximum quota usage at which the alarm is cleared, in percent.
 pub const QUOTA_PERCENT_ENOUGH: u64 = 95;
 
+/// As in the alert `HoldfastQuotaNearlyFull`.
+const NEARLY_FULL_PERCENT: u128 = 80;
+
+pub fn is_nearly_full(status: &SpaceStatus) -> bool {
+    status.quota_bytes > 0
+        && u128::from(status.state_bytes) * 100 >= u128::from(status.quota_bytes) * NEARLY_FULL_PERCENT
+}
+
 /// Whether so much of the quota is used that the alarm stays.
 pub fn is_above_quota(used_bytes: u64, quota: u64) -> bool {
     u128::from(used_bytes) * 100 > u128::from(quota) * u128::from(QUOTA_PERCENT_ENOUGH)

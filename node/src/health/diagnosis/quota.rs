@@ -2,10 +2,7 @@
 
 use holdfast_base::types::ByteSize;
 
-use crate::health::{Problem, Remedy, TopologyMember};
-
-/// As in the alert `HoldfastQuotaNearlyFull`.
-const NEARLY_FULL_PERCENT: u128 = 80;
+use crate::health::{Problem, Remedy, TopologyMember, is_nearly_full};
 
 pub fn quota_warnings(members: &[TopologyMember]) -> Vec<Problem> {
     let (mut problems, mut nearly_full) = (Vec::new(), Vec::new());
@@ -16,7 +13,7 @@ pub fn quota_warnings(members: &[TopologyMember]) -> Vec<Problem> {
         if space.state_bytes > space.quota_bytes && !member.is_leader {
             let text = format!("quota too small: {usage}; writes stop when it leads: raise its --quota-backend-bytes");
             problems.push(Problem::new(text, Remedy::SPACE_ALARM));
-        } else if percent >= NEARLY_FULL_PERCENT {
+        } else if is_nearly_full(space) {
             nearly_full.push(usage);
         }
     }

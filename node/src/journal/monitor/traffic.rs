@@ -100,7 +100,9 @@ pub(super) async fn run(monitor: Monitor) {
             samples.leaderless += (now - from).max(if was_silent { silence } else { Duration::ZERO });
         }
         (counted_until, had_leader) = ((has_leader || counted_until.is_some()).then_some(now), has_leader);
-        samples.advance_to(rt::wall_unix_ms() / 1000);
+        let unix_s = rt::wall_unix_ms() / 1000;
+        samples.advance_to(unix_s);
+        monitor.inner.load.advance_to(unix_s, monitor.member().hub().published());
     })
     .await;
 }

@@ -178,8 +178,8 @@ async fn tls_handshake(mut socket: Socket, tls: &ServerTls) -> io::Result<Option
     let config = tls.config();
     let stream = TlsAcceptor::from(Arc::clone(&config.config)).accept(socket).await?;
     let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    let certificate = match (config.common_name_of, shown) {
-        (Some(common_name_of), Some(shown)) => Some(ClientCertificate { common_name: common_name_of(shown) }),
+    let certificate = match (config.user_name_of, shown) {
+        (Some(user_name_of), Some(shown)) => Some(ClientCertificate { user_name: user_name_of(shown) }),
         _ => None,
     };
     Ok(Some(ServerConnection::new(MaybeTlsStream::Tls(Box::new(stream)), certificate)))

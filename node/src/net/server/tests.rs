@@ -60,7 +60,7 @@ fn roots(authority: &CertifiedIssuer<'_, KeyPair>) -> Arc<RootCertStore> {
 
 fn server(
     authority: &CertifiedIssuer<'_, KeyPair>,
-    common_name_of: Option<fn(&CertificateDer<'_>) -> String>,
+    user_name_of: Option<fn(&CertificateDer<'_>) -> String>,
 ) -> ServerTls {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier =
@@ -72,11 +72,11 @@ fn server(
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain, key)
         .unwrap();
-    ServerTls::new(ServerTlsConfig { config: Arc::new(config), common_name_of })
+    ServerTls::new(ServerTlsConfig { config: Arc::new(config), user_name_of })
 }
 
 async fn client_name(certificate: Option<Extension<ClientCertificate>>) -> String {
-    certificate.map_or_else(|| "anonymous".to_owned(), |Extension(certificate)| certificate.common_name)
+    certificate.map_or_else(|| "anonymous".to_owned(), |Extension(certificate)| certificate.user_name)
 }
 
 /// The response to one request, with or without TLS.

@@ -112,7 +112,7 @@ async fn unconfirmed(settings: &Settings, io: &Io, mut signs: Vec<String>, confi
 /// second text is a detail that may differ between starts.
 async fn archive_sign(settings: &Settings, io: &Io) -> Option<(String, String)> {
     let location = &settings.archive.as_ref()?.location;
-    let (store, url) = (io.object_stores.open(location), &location.url);
+    let (store, url) = (io.open_archive(location), &location.url);
     let reason = match rt::timeout(ARCHIVE_TIMEOUT, Box::pin(Archive::timelines(&store))).await {
         Ok(Ok(timelines)) if timelines.is_empty() => return None,
         Ok(Ok(timelines)) => {

@@ -20,6 +20,7 @@ use futures::future::join_all;
 use holdfast_base::env::Disk;
 use holdfast_base::types::{ClusterId, MemberRole};
 use holdfast_base::{mutant_active, rt};
+use holdfast_proto::encryption::Key;
 use holdfast_proto::peer::bootstrap_client::BootstrapClient;
 use holdfast_proto::peer::init_request::{Archive as ArchiveSource, Source};
 use holdfast_proto::peer::init_response::{Created, Result as InitResult};
@@ -28,8 +29,8 @@ use tonic::{Code, Status};
 
 use super::service::{BootstrapService, InitCall};
 use super::{HELLO_TIMEOUT, earlier_data};
-use crate::archive::{Archive, ObjectStore, Progress, check_url};
-use crate::etcd_snapshot::DigestCheck;
+use crate::archive::{Archive, ArchiveStore, Progress, check_url, read_key_file};
+use crate::etcd_snapshot::{DigestCheck, is_encrypted};
 use crate::net::{self, Dialer};
 use crate::node::StartError;
 use crate::node::io::Io;
@@ -224,10 +225,12 @@ async fn create(
         }
         Some(Source::SnapshotFile(file)) => {
             progress.begin("reading the snapshot", 0);
-            let archive = settings.archive.as_ref().map(|archive| io.object_stores.open(&archive.location));
+            let archive = settings.archive.as_ref().map(|archive| io.open_archive(&archive.location));
             let (revisions, warning) = revisions(request, archive.as_ref()).await;
             let (file, check) = (PathBuf::from(file), DigestCheck::Required);
-            let options = RestoreOptions { file, check, data_dir, wal_dir: None, name, cluster, revisions };
+            let key_file = settings.store_access.keys.file.clone();
+            let keys = snapshot_keys(io, &file, key_file).await.map_err(|error| format!("on {name}: {error}"))?;
+            let options = RestoreOptions { file, check, keys, data_dir, wal_dir: None, name, cluster, revisions };
             let restored = on_disk(move || restore::restore(&own_io, &options)).await;
             let restored = restored.map_err(|error| format!("restore failed on {}: {error}", settings.name))?;
             let point = format!("revision {}", restored.imported.revision);
@@ -248,22 +251,33 @@ async fn create(
     }
 }
 
+/// The member's master keys, if the snapshot is encrypted.
+async fn snapshot_keys(io: &Io, file: &Path, key_file: Option<PathBuf>) -> Result<Vec<Key>, String> {
+    let (disk, file) = (Arc::clone(&io.disk), file.to_owned());
+    let reading = rt::spawn_blocking(move || match key_file {
+        _ if !is_encrypted(&*disk, &file) => Ok(Vec::new()),
+        Some(key_file) => read_key_file(&*disk, &key_file),
+        None => Err("the snapshot is encrypted: start the members with its key as --archive-key-file".to_owned()),
+    });
+    reading.await.map_err(|error| error.to_string())?
+}
+
 /// The URL, its store, and the timeline in it.
 async fn open_archive(
     settings: &Settings,
     io: &Io,
     (url, timeline): (&str, &str),
     progress: &Progress,
-) -> Result<(String, Arc<dyn ObjectStore>, Archive), String> {
+) -> Result<(String, ArchiveStore, Archive), String> {
     let url = check_url(url).map_err(|expected| format!("invalid URL of the archive: expected {expected}"))?;
-    let store = io.object_stores.open(&settings.store_access.location(&url));
+    let store = io.open_archive(&settings.store_access.location(&url));
     progress.begin("listing the archive", 0);
     let timelines = Archive::timelines(&store).await.map_err(|error| error.to_string())?;
     // A timeline begins with the ID of its cluster, which `init` has printed.
     let is_wanted = |it: &&String| **it == timeline || it.starts_with(&format!("{timeline:0>16}-"));
     let chosen: Vec<_> = timelines.iter().filter(|it| timeline.is_empty() || is_wanted(it)).collect();
     let archive = match chosen.as_slice() {
-        [timeline] => Archive::new(Arc::clone(&store), timeline).passing_unreadable(),
+        [timeline] => Archive::new(&store, timeline).passing_unreadable(),
         _ if timelines.is_empty() => return Err(format!("no archive in {url}; give the cluster's --archive-url")),
         _ => {
             return Err(format!(
@@ -307,7 +321,7 @@ async fn from_archive(
     Ok(Created { cluster_id: restored.cluster.0, point: restored.point, warnings })
 }
 
-async fn revisions(request: &InitRequest, archive: Option<&Arc<dyn ObjectStore>>) -> (NewRevisions, Option<String>) {
+async fn revisions(request: &InitRequest, archive: Option<&ArchiveStore>) -> (NewRevisions, Option<String>) {
     if request.keeps_revisions { (NewRevisions::Kept, None) } else { NewRevisions::jump(0, archive).await }
 }
 

@@ -16,7 +16,7 @@ use crate::node::settings::Settings;
 use crate::node::{StartError, restore};
 
 /// Permission bits of the group and of other users.
-const OTHER_USERS: u32 = 0o077;
+pub(crate) const OTHER_USERS: u32 = 0o077;
 /// Files of the data directory with their names in earlier versions.
 const RENAMED_FILES: [(&str, &str); 3] =
     [("HAS-LOG", "WAL-CREATED"), ("FOUNDING", "BOOTSTRAP"), ("RESTORED", "RESTORE")];

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use holdfast_base::env::{Disk as _, RealDisk, ScratchDisk, replace_file};
 use holdfast_base::rt;
 use holdfast_base::types::{ByteSize, LogId, Revision};
+use holdfast_proto::encryption::Key;
 use holdfast_store::mvcc::{self, Overlay};
 use holdfast_store::state::{self, StateMachine};
 use holdfast_store::storage::{EngineError, RocksEngineFactory, Store};
@@ -116,7 +117,12 @@ fn unreadable(error: impl std::fmt::Display) -> SaveError {
 
 /// Writes a snapshot file with all that the data directory of a stopped member has, up to the first entry that cannot
 /// be applied.
-pub fn save_snapshot(data_dir: &Path, wal_dir: &Path, file: &Path) -> Result<SavedSnapshot, SaveError> {
+pub fn save_snapshot(
+    data_dir: &Path,
+    wal_dir: &Path,
+    file: &Path,
+    key: Option<&Key>,
+) -> Result<SavedSnapshot, SaveError> {
     let disk = ScratchDisk::new(Arc::new(RealDisk));
     if !super::has_data(&disk, data_dir) {
         return Err(SaveError::NoData(data_dir.to_owned()));
@@ -140,7 +146,7 @@ pub fn save_snapshot(data_dir: &Path, wal_dir: &Path, file: &Path) -> Result<Sav
     }
     let writer = SnapshotWriter::plan(&state).map_err(unreadable)?;
     std::path::absolute(file)
-        .and_then(|file| replace_file(&RealDisk, &file, |file| writer.write_to(&state, file)))
+        .and_then(|file| replace_file(&RealDisk, &file, |file| writer.write_to(&state, file, key)))
         .map_err(|source| SaveError::Write { path: file.to_owned(), source })?;
     Ok(SavedSnapshot {
         revision: mvcc::revision(&state).map_err(unreadable)?,

@@ -98,6 +98,8 @@ impl NewCluster {
 pub struct RestoreOptions {
     pub file: PathBuf,
     pub check: DigestCheck,
+    /// Empty unless the file is encrypted.
+    pub keys: Vec<holdfast_proto::encryption::Key>,
     pub data_dir: PathBuf,
     /// The directory of the log, if it is known. Only checked.
     pub wal_dir: Option<PathBuf>,
@@ -150,10 +152,10 @@ pub fn restore(io: &Io, plan: &RestoreOptions) -> Result<RestoreSummary, Restore
     plan.cluster.check_member(&plan.name)?;
     let mut dir = NewDataDir::create(&io.disk, &plan.data_dir)?;
     reject_old_wal(io.disk.as_ref(), plan.wal_dir.as_deref())?;
-    let snapshot = SnapshotReader::open(io.disk.as_ref(), &plan.file, plan.check)?;
+    let snapshot = SnapshotReader::open_with_keys(io.disk.as_ref(), &plan.file, plan.check, &plan.keys)?;
     let cluster = plan.cluster.with_source(&(hex(&snapshot.digest()[..]) + &plan.revisions.token_suffix()));
     let imported = write_state(io, &plan.data_dir, &cluster, |engine| {
-        let imported = import(&snapshot, engine)?;
+        let imported = import(&snapshot, engine, plan.revisions.feature_level())?;
         plan.revisions.store(engine, Revision(imported.revision)).map(|()| imported)
     })?;
     cluster.write_marker(io.disk.as_ref(), &plan.name, &plan.data_dir)?;

@@ -1,15 +1,14 @@
 //! The operator's choice of the revisions of a restored cluster.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::rt;
-use holdfast_base::types::Revision;
+use holdfast_base::types::{FeatureLevel, Revision};
 use holdfast_store::state::RevisionJump;
 use holdfast_store::storage::Engine;
 
 use super::RestoreError;
-use crate::archive::{Archive, ArchiveError, ObjectStore};
+use crate::archive::{Archive, ArchiveError, ArchiveStore};
 
 /// A restore goes on without the revisions of the archive after this time.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,7 +32,7 @@ pub enum NewRevisions {
 
 impl NewRevisions {
     /// A jump above all revisions in `archive`, with a warning if that cannot be read.
-    pub async fn jump(bump: u64, archive: Option<&Arc<dyn ObjectStore>>) -> (Self, Option<String>) {
+    pub async fn jump(bump: u64, archive: Option<&ArchiveStore>) -> (Self, Option<String>) {
         let (mut archived, mut reason) = (Revision(0), None);
         if let Some(store) = archive {
             reason = match rt::timeout(ARCHIVE_TIMEOUT, Box::pin(raise_to_archived(store, &mut archived))).await {
@@ -53,6 +52,14 @@ impl NewRevisions {
         }
     }
 
+    /// The least level of a state after [`Self::store`].
+    pub(super) fn feature_level(self) -> FeatureLevel {
+        match self {
+            Self::Kept => FeatureLevel::FIRST,
+            Self::Jump { .. } => FeatureLevel::REVISION_JUMP,
+        }
+    }
+
     /// Records the choice in a state that was restored at `revision`. Fails if this machine's clock allows no jump.
     pub(super) fn store(self, engine: &dyn Engine, revision: Revision) -> Result<(), RestoreError> {
         let Self::Jump { bump, archived } = self else { return Ok(()) };
@@ -66,9 +73,9 @@ impl NewRevisions {
 }
 
 /// Reads all timelines, because those of earlier restores have the highest revisions.
-async fn raise_to_archived(store: &Arc<dyn ObjectStore>, highest: &mut Revision) -> Result<(), ArchiveError> {
+async fn raise_to_archived(store: &ArchiveStore, highest: &mut Revision) -> Result<(), ArchiveError> {
     for timeline in Archive::timelines(store).await? {
-        let archive = Archive::new(Arc::clone(store), &timeline).passing_unreadable();
+        let archive = Archive::new(store, &timeline).passing_unreadable();
         let catalog = archive.catalog().await?;
         let listing = archive.listing(&catalog, catalog.recorded_end).await?;
         let (bases, ranges) = (listing.bases.iter(), listing.ranges.iter());

@@ -204,7 +204,7 @@ fn find_deletions(
         if [meta.mod_rev.main, revision].iter().all(|at| kept.binary_search(&version_hash(key, *at)).is_err()) {
             bytes += key.len() + EVENT_BYTES;
             let kv = KeyValue { key: Bytes::copy_from_slice(key), mod_revision, ..KeyValue::default() };
-            events.push(Event { kv: Some(kv), is_deletion: true, sub: 0 });
+            events.push(Event { kv: Some(kv), is_deletion: true, ..Event::default() });
         }
         Ok(ControlFlow::Continue(()))
     })?;
@@ -251,7 +251,12 @@ impl Steps {
             if is_copied {
                 (bytes, last) = (bytes + size, event.rev.main);
                 let kv = KeyValue { mod_revision: event.rev.main.0, ..event.kv };
-                events.push(Event { kv: Some(kv), is_deletion: event.kind == EventKind::Delete, sub: event.rev.sub });
+                events.push(Event {
+                    kv: Some(kv),
+                    is_deletion: event.kind == EventKind::Delete,
+                    sub: event.rev.sub,
+                    ..Event::default()
+                });
             }
             ControlFlow::Continue(())
         })?;

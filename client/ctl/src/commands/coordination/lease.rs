@@ -10,8 +10,9 @@ use holdfast_client::proto::etcdserverpb::{
 };
 use holdfast_client::{AttachedKeys, Error};
 
+use super::lease_list::lease_list;
 use crate::failure::Failure;
-use crate::flags::values::lease_id;
+use crate::flags::values::{ConsistencyArgs, lease_id};
 use crate::output::{self, ByteStyle, Json, Object, Simple, Table, Tabular, to_json};
 use crate::session::Session;
 
@@ -31,8 +32,8 @@ pub(crate) enum LeaseCommand {
         #[arg(long)]
         keys: bool,
     },
-    /// Lists all leases
-    List,
+    /// Lists leases with their remaining times, owners and first keys
+    List(ConsistencyArgs),
     /// Keeps a lease alive until interrupted
     KeepAlive {
         id: String,
@@ -56,7 +57,7 @@ pub(crate) async fn lease(session: &Session, command: LeaseCommand) -> Result<()
             let answer = client.lease_time_to_live(lease_id(&id)?, keys).await?;
             session.printer.show(&TimeToLive { answer, keys })
         }
-        LeaseCommand::List => session.printer.show(&client.leases().await?),
+        LeaseCommand::List(consistency) => lease_list(session, &consistency).await,
         LeaseCommand::KeepAlive { id, once: true } => {
             session.printer.show(&client.lease_keep_alive_once(lease_id(&id)?).await?)
         }

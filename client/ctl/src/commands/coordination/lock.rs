@@ -28,9 +28,33 @@ number that whatever the lock protects should compare. Its exit code is the exit
 const ELECTION_TTL_S: i64 = 60;
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// An operator who types one of these expects a list, and would get a command that does not end.
+const LISTING_WORDS: [&str; 2] = ["list", "ls"];
+
+#[derive(Debug, Args)]
+struct NameArgs {
+    name: OsString,
+    /// Accept `list` or `ls` as the name; `holdfastctl locks` lists locks and elections
+    #[arg(long)]
+    literal: bool,
+}
+
+impl NameArgs {
+    fn into_name(self) -> Result<Vec<u8>, Failure> {
+        match LISTING_WORDS.iter().find(|word| !self.literal && self.name == **word) {
+            Some(word) => Err(Failure::args(format!(
+                "not a subcommand: {word}; `holdfastctl locks` lists locks and elections, and --literal takes \
+                 {word:?} as a name"
+            ))),
+            None => Ok(bytes(self.name)),
+        }
+    }
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct LockArgs {
-    name: OsString,
+    #[command(flatten)]
+    name: NameArgs,
     /// TTL in seconds: without renewal, the lock is released after this time
     #[arg(long, default_value_t = 10)]
     ttl: i64,
@@ -41,7 +65,8 @@ pub(crate) struct LockArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ElectArgs {
-    name: OsString,
+    #[command(flatten)]
+    name: NameArgs,
     /// Value that the leader publishes
     proposal: Option<OsString>,
     /// Show the current leader and every change
@@ -50,12 +75,13 @@ pub(crate) struct ElectArgs {
 }
 
 pub(crate) async fn lock(session: &Session, args: LockArgs) -> Result<(), Failure> {
+    let name = args.name.into_name()?;
     let mut interruptions = Interruptions::listen()?;
     let kept = session.client.session(args.ttl).await?;
     let waited = tokio::select! {
         biased;
         _ = interruptions.next() => None,
-        lock = kept.lock(bytes(args.name)) => Some(lock),
+        lock = kept.lock(name) => Some(lock),
     };
     let result = match waited {
         None => Err(Failure::error("context canceled")),
@@ -164,10 +190,11 @@ fn forward_signal(interruption: Interruption, pid: u32) {
 }
 
 pub(crate) async fn elect(session: &Session, args: ElectArgs) -> Result<(), Failure> {
+    let name = args.name.into_name()?;
     match (args.listen, args.proposal) {
-        (true, None) => listen(session, bytes(args.name)).await,
+        (true, None) => listen(session, name).await,
         (true, Some(_)) => Err(Failure::args("elect -l takes one election name and no proposal")),
-        (false, Some(proposal)) => campaign(session, bytes(args.name), bytes(proposal)).await,
+        (false, Some(proposal)) => campaign(session, name, bytes(proposal)).await,
         (false, None) => Err(Failure::args("no proposal argument but -l not set")),
     }
 }

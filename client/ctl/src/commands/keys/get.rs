@@ -1,9 +1,11 @@
 //! `get`. Transactions use the same arguments.
 
 use clap::Args;
-use holdfast_client::{Get, Order, SortBy};
+use holdfast_client::proto::ProgressLine;
+use holdfast_client::{Get, Order, Priority, SortBy};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, warn};
+use crate::flags::point::RevisionOrTime;
 use crate::flags::values::{RangeArgs, bytes, check_range};
 use crate::output::Format;
 use crate::output::keys::{Listing, ValueStyle};
@@ -16,9 +18,12 @@ pub(crate) struct GetArgs {
     /// l: linearizable, confirmed by a quorum; s: serializable, from the member's own state
     #[arg(long, default_value = "l")]
     pub(crate) consistency: String,
-    /// Read at this revision
-    #[arg(long, default_value_t = 0)]
-    rev: i64,
+    /// Read at a revision, a time (14:31, 2025-06-30T14:31:05Z) or a time ago (5m)
+    #[arg(long, default_value = "0")]
+    rev: RevisionOrTime,
+    /// Like --rev, and reads the archive if that state is compacted
+    #[arg(long, value_name = "WHEN", conflicts_with = "rev")]
+    at: Option<RevisionOrTime>,
     /// Maximum number of keys; 0 is no limit
     #[arg(long, default_value_t = 0)]
     limit: i64,
@@ -51,14 +56,35 @@ pub(crate) async fn get(session: &Session, args: GetArgs) -> Result<(), Failure>
         (true, false) => ValueStyle::Values,
         (false, false) => ValueStyle::Pairs,
     };
-    let answer = get_of(args)?.with(&session.client).await?;
+    let (rev, at) = (args.rev, args.at);
+    // A look into the past yields to applications, unless --priority is given.
+    let client = at.map(|_| session.globals.request.apply(session.client.with_priority(Priority::P2)));
+    let get = get_without_revision(args)?.with(client.as_ref().unwrap_or(&session.client));
+    let answer = match at {
+        None => get.revision(rev.revision(&session.client).await?).await?,
+        Some(at) => {
+            let mut line = ProgressLine::new();
+            let past = get.at(at.to_target(), |progress| line.show(progress)).await?;
+            line.clear();
+            past.warnings.iter().for_each(|warning| warn(&format!("Warning: {warning}")));
+            past.response
+        }
+    };
     session.printer.show(&Listing { answer, style })
 }
 
+/// An operation of a transaction.
 pub(crate) fn get_of(args: GetArgs) -> Result<Get, Failure> {
+    let (RevisionOrTime::Revision(revision), None) = (args.rev, args.at) else {
+        return Err(Failure::feature("--at and times are not supported in a transaction; use --rev with a revision"));
+    };
+    Ok(get_without_revision(args)?.revision(revision))
+}
+
+fn get_without_revision(args: GetArgs) -> Result<Get, Failure> {
     let range = args.range;
     check_range(&range)?;
-    let mut get = Get::new(bytes(range.key)).revision(args.rev).limit(args.limit);
+    let mut get = Get::new(bytes(range.key)).limit(args.limit);
     if range.prefix {
         get = get.prefix();
     } else if range.from_key {

@@ -2,12 +2,14 @@
 
 use std::ffi::OsString;
 use std::io::Read;
+use std::time::Duration;
 
 use clap::Args;
-use holdfast_client::Put;
+use holdfast_client::{ExpiringPutResponse, Put};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, warn};
 use crate::flags::values::{bytes, lease_id};
+use crate::output::{ByteStyle, Object, Simple, Tabular, go, to_json};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -18,6 +20,9 @@ pub(crate) struct PutArgs {
     /// Lease to attach the key to, in hexadecimal
     #[arg(long)]
     lease: Option<String>,
+    /// Let the key expire after this time, such as 30s or 12h, by a new lease of its own
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl, conflicts_with_all = ["lease", "ignore_lease"])]
+    ttl: Option<Duration>,
     /// Show the previous key-value pair
     #[arg(long)]
     prev_kv: bool,
@@ -35,11 +40,31 @@ pub(crate) async fn put(session: &Session, mut args: PutArgs) -> Result<(), Fail
         std::io::stdin().read_to_end(&mut typed).map_err(|error| Failure::file("cannot read the value", &error))?;
         args.value = Some(std::os::unix::ffi::OsStringExt::from_vec(typed));
     }
-    let answer = put_of(args)?.with(&session.client).await?;
+    let ttl = args.ttl.take();
+    let put = put_of(args)?.with(&session.client);
+    let Some(ttl) = ttl else { return session.printer.show(&put.await?) };
+    session.printer.reject_table()?;
+    let answer = put.ttl(ttl).await?;
+    if Duration::from_secs(answer.ttl_s.unsigned_abs()) > ttl {
+        let reason = "a lease has whole seconds, and the cluster has a minimum";
+        warn(&format!("Note: the TTL is {}s, not {}: {reason}", answer.ttl_s, go::duration(ttl)));
+    }
     session.printer.show(&answer)
 }
 
+/// A number without a unit is seconds, as in `lease grant` and `lock --ttl`.
+fn parse_ttl(text: &str) -> Result<Duration, String> {
+    match text.parse() {
+        Ok(0) => Err("TTL is zero; omit --ttl for a key that does not expire".to_owned()),
+        Ok(seconds) => Ok(Duration::from_secs(seconds)),
+        Err(_) => go::parse_duration(text),
+    }
+}
+
 pub(crate) fn put_of(args: PutArgs) -> Result<Put, Failure> {
+    if args.ttl.is_some() {
+        return Err(Failure::args("--ttl in a transaction: it cannot grant a lease; use `lease grant`, then --lease"));
+    }
     if args.ignore_value && args.value.is_some() {
         return Err(Failure::args("put command needs only 1 argument when 'ignore-value' is set; leave the value out"));
     }
@@ -61,3 +86,20 @@ pub(crate) fn put_of(args: PutArgs) -> Result<Put, Failure> {
     }
     Ok(put)
 }
+
+impl Simple for ExpiringPutResponse {
+    fn simple(&self, bytes: ByteStyle) -> Vec<u8> {
+        self.put.simple(bytes)
+    }
+}
+
+// The fields of a put, then those of `lease grant`.
+to_json!(
+    ExpiringPutResponse: answer => Object::default()
+        .message("header", answer.put.header.as_ref())
+        .message("prev_kv", answer.put.prev_kv.as_ref())
+        .always("ID", answer.lease)
+        .always("TTL", answer.ttl_s),
+);
+
+impl Tabular for ExpiringPutResponse {}

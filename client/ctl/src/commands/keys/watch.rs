@@ -10,6 +10,7 @@ use holdfast_client::proto::mvccpb::event::EventType;
 use holdfast_client::{Error, Update};
 
 use crate::failure::Failure;
+use crate::flags::point::RevisionOrTime;
 use crate::flags::values::bytes;
 use crate::output::json::list;
 use crate::output::keys::pairs;
@@ -24,9 +25,9 @@ pub(crate) struct WatchArgs {
     /// All keys with the key as prefix
     #[arg(long)]
     prefix: bool,
-    /// First revision to show
-    #[arg(long, default_value_t = 0)]
-    rev: i64,
+    /// First revision to show, or the time to begin at (14:31, 2025-06-30T14:31:05Z, 5m)
+    #[arg(long, default_value = "0")]
+    rev: RevisionOrTime,
     /// Show the previous key-value pairs
     #[arg(long)]
     prev_kv: bool,
@@ -39,7 +40,8 @@ pub(crate) async fn watch(session: &Session, args: WatchArgs) -> Result<(), Fail
     if args.prefix && args.range_end.is_some() {
         return Err(Failure::args("`range_end` and `--prefix` cannot be set at the same time, choose one"));
     }
-    let mut watch = session.client.watch(bytes(args.key)).start_revision(args.rev);
+    let start_revision = args.rev.first_revision(&session.client).await?;
+    let mut watch = session.client.watch(bytes(args.key)).start_revision(start_revision);
     if args.prefix {
         watch = watch.prefix();
     } else if let Some(end) = args.range_end {

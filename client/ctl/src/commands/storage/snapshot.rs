@@ -4,17 +4,25 @@
 //!   FILE.part      the bytes so far
 //!   FILE.part.id   which snapshot they belong to; Holdfast keeps that for ten minutes after an interruption
 //! ```
+//!
+//! An encrypted file has no plain part at any time. Only the command that began it can resume it.
 
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use holdfast_client::proto::ProgressLine;
 use holdfast_client::proto::v1::BackupProgress;
 use holdfast_client::{Code, Error, SnapshotDownload};
-use tokio::fs::{File, OpenOptions};
-use tokio::io::AsyncReadExt as _;
+use holdfast_proto::encryption::{FileEncryptor, Key};
+use tokio::io::AsyncWrite;
 
+use super::backup::read_key_file;
 use crate::failure::{Failure, warn};
 use crate::output::{self, go};
 use crate::session::Session;
@@ -26,19 +34,25 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
     /// Saves a snapshot of one member to a file and verifies it
-    Save { path: PathBuf },
+    Save {
+        path: PathBuf,
+        /// Encrypt the snapshot with the first key in this file, of 64 hex digits
+        #[arg(long, value_name = "FILE")]
+        encryption_key_file: Option<PathBuf>,
+    },
 }
 
 pub(crate) async fn snapshot(session: &Session, command: SnapshotCommand) -> Result<(), Failure> {
-    let SnapshotCommand::Save { path } = command;
+    let SnapshotCommand::Save { path, encryption_key_file } = command;
+    let key = encryption_key_file.map(|file| read_key_file(&file)).transpose()?.map(|mut keys| keys.remove(0));
     let [endpoint] = session.endpoints.as_slice() else {
         let message = "snapshot must be requested to one selected node, not multiple; give one --endpoints";
         return Err(Failure::args(format!("{message} {:?}", session.endpoints)));
     };
     let begun = Instant::now();
-    let mut part = Part::open(&path).await?;
+    let mut part = Part::open(&path, key)?;
     let saved = part.download(session, endpoint).await;
-    if saved.is_err() && part.download.is_resumable() {
+    if saved.is_err() && part.download.is_resumable() && part.key.is_none() {
         warn(&format!(
             "{} are in {}; repeat the command to resume",
             go::size(part.download.bytes()),
@@ -47,10 +61,9 @@ pub(crate) async fn snapshot(session: &Session, command: SnapshotCommand) -> Res
         return saved;
     }
     let finished = match saved {
-        Ok(()) => part
-            .finish(&path)
-            .await
-            .map_err(|error| Failure::file(&format!("cannot finish {}", path.display()), &error)),
+        Ok(()) => {
+            part.finish(&path).map_err(|error| Failure::file(&format!("cannot finish {}", path.display()), &error))
+        }
         Err(failure) => Err(failure),
     };
     Part::remove(&part.path);
@@ -62,8 +75,31 @@ pub(crate) async fn snapshot(session: &Session, command: SnapshotCommand) -> Res
 
 struct Part {
     path: PathBuf,
-    file: File,
+    key: Option<Key>,
+    file: Output,
     download: SnapshotDownload,
+}
+
+/// Blocks in each write, because the command has nothing else to do.
+struct Output {
+    file: File,
+    encryptor: Option<FileEncryptor>,
+}
+
+impl AsyncWrite for Output {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, plain: &[u8]) -> Poll<io::Result<usize>> {
+        let Self { file, encryptor } = self.get_mut();
+        let encrypted = encryptor.as_mut().map(|encryptor| encryptor.push(plain));
+        Poll::Ready(file.write_all(encrypted.as_deref().unwrap_or(plain)).map(|()| plain.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
 }
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
@@ -73,35 +109,34 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 impl Part {
-    async fn open(target: &Path) -> Result<Self, Failure> {
+    fn open(target: &Path, key: Option<Key>) -> Result<Self, Failure> {
         let path = with_suffix(target, ".part");
-        match Self::reopen(&path).await {
-            Some(part) => Ok(part),
-            None => Self::create(&path).await,
-        }
+        key.is_none().then(|| Self::reopen(&path)).flatten().map_or_else(|| Self::create(&path, key), Ok)
     }
 
-    async fn reopen(path: &Path) -> Option<Self> {
-        let id = tokio::fs::read_to_string(with_suffix(path, ".id")).await.ok()?.parse().ok()?;
-        let mut file = OpenOptions::new().read(true).append(true).open(path).await.ok()?;
+    fn reopen(path: &Path) -> Option<Self> {
+        let id = std::fs::read_to_string(with_suffix(path, ".id")).ok()?.parse().ok()?;
+        let mut file = OpenOptions::new().read(true).append(true).open(path).ok()?;
         let (mut download, mut buffer) = (SnapshotDownload::with_id(id), vec![0; 1024 * 1024]);
-        loop {
-            match file.read(&mut buffer).await.ok()? {
-                0 => return (download.bytes() > 0).then(|| Self { path: path.to_owned(), file, download }),
-                read => download.add_saved(&buffer[..read]),
-            }
+        while let read @ 1.. = file.read(&mut buffer).ok()? {
+            download.add_saved(&buffer[..read]);
         }
+        let file = Output { file, encryptor: None };
+        (download.bytes() > 0).then(|| Self { path: path.to_owned(), key: None, file, download })
     }
 
-    async fn create(path: &Path) -> Result<Self, Failure> {
+    fn create(path: &Path, key: Option<Key>) -> Result<Self, Failure> {
         let creating = |error| Failure::file(&format!("cannot create {}", path.display()), &error);
         // A leftover file may be readable by other users.
         Self::remove(path);
         let download = SnapshotDownload::new();
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).await.map_err(creating)?;
-        // Without it, only the next command cannot resume.
-        let _ = tokio::fs::write(with_suffix(path, ".id"), download.id().to_string()).await;
-        Ok(Self { path: path.to_owned(), file, download })
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(creating)?;
+        if key.is_none() {
+            // Without it, only the next command cannot resume.
+            let _ = std::fs::write(with_suffix(path, ".id"), download.id().to_string());
+        }
+        let file = Output { file, encryptor: key.as_ref().map(FileEncryptor::new) };
+        Ok(Self { path: path.to_owned(), key, file, download })
     }
 
     /// The files need not exist.
@@ -132,7 +167,7 @@ impl Part {
             idle_attempts = if self.download.bytes() > before { 0 } else { idle_attempts + 1 };
             if error.code() == Some(Code::NotFound) && !std::mem::replace(&mut has_restarted, true) {
                 warn("the member no longer has that snapshot; starting again");
-                *self = Self::create(&self.path).await?;
+                *self = Self::create(&self.path, self.key.clone())?;
             } else if matches!(error, Error::Write(_)) {
                 // Gives the download up, so that the part is removed: it may have filled the disk.
                 self.download = SnapshotDownload::new();
@@ -146,10 +181,12 @@ impl Part {
         }
     }
 
-    async fn finish(&mut self, target: &Path) -> std::io::Result<()> {
-        self.file.sync_all().await?;
-        tokio::fs::rename(&self.path, target).await?;
+    fn finish(&mut self, target: &Path) -> io::Result<()> {
+        let Output { file, encryptor } = &mut self.file;
+        file.write_all(&encryptor.take().map(FileEncryptor::finish).unwrap_or_default())?;
+        file.sync_all()?;
+        std::fs::rename(&self.path, target)?;
         let folder = target.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(folder).await?.sync_all().await
+        File::open(folder)?.sync_all()
     }
 }

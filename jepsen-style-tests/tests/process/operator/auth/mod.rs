@@ -3,6 +3,7 @@
 
 mod access;
 mod jwt;
+mod review;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

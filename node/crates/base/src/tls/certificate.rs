@@ -8,7 +8,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::TlsError;
 use super::files::Files;
@@ -42,6 +42,17 @@ pub fn common_name(der: &CertificateDer<'_>) -> String {
     let Ok((_, certificate)) = X509Certificate::from_der(der) else { return String::new() };
     let name = certificate.subject().iter_common_name().last().and_then(|name| name.as_str().ok());
     name.unwrap_or_default().to_owned()
+}
+
+/// Empty unless it has exactly one, as SPIFFE requires: a CA may have checked only one of several.
+pub fn uri(der: &CertificateDer<'_>) -> String {
+    let Ok((_, certificate)) = X509Certificate::from_der(der) else { return String::new() };
+    let Ok(Some(names)) = certificate.subject_alternative_name() else { return String::new() };
+    let mut uris = names.value.general_names.iter().filter_map(|name| match name {
+        GeneralName::URI(uri) => Some(*uri),
+        _ => None,
+    });
+    uris.next().filter(|_| uris.next().is_none()).unwrap_or_default().to_owned()
 }
 
 fn chain(files: &Files, file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {

@@ -15,7 +15,7 @@ use super::files::Files;
 use super::self_signed::SelfSigned;
 use super::{TlsError, verifiers};
 use crate::tls::ServerTlsConfig;
-use crate::types::{ClientCertPolicy, PortTlsSettings, ServerCertSource};
+use crate::types::{AllowedCertNames, ClientCertPolicy, PortTlsSettings, ServerCertSource, UserNameField};
 
 /// ALPN protocols for clients, by preference.
 const SERVER_PROTOCOLS: [&[u8]; 3] = [b"h2", b"http/1.1", b"http/1.0"];
@@ -103,7 +103,7 @@ impl PortTlsBuilder {
             .map_err(|error| TlsError::NoUsableSuite(error.to_string()))?;
         let builder = match (self.settings.client_cert_policy, roots) {
             (ClientCertPolicy::NotRequested, _) | (_, None) => builder.with_no_client_auth(),
-            (ClientCertPolicy::Required | ClientCertPolicy::RequiredAsUserName, Some(roots)) => {
+            (ClientCertPolicy::Required | ClientCertPolicy::RequiredAsUserName(_), Some(roots)) => {
                 let verifier = verifiers::client_verifier(roots, revoked, &self.settings.allowed_names, provider);
                 builder.with_client_cert_verifier(verifier.map_err(|error| self.unverifiable(error))?)
             }
@@ -115,12 +115,12 @@ impl PortTlsBuilder {
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }
-        let common_name: fn(&CertificateDer<'_>) -> String = certificate::common_name;
-        let common_name_of = match self.settings.client_cert_policy {
-            ClientCertPolicy::RequiredAsUserName => Some(common_name),
+        let user_name_of: Option<fn(&CertificateDer<'_>) -> String> = match self.settings.client_cert_policy {
+            ClientCertPolicy::RequiredAsUserName(UserNameField::CommonName) => Some(certificate::common_name),
+            ClientCertPolicy::RequiredAsUserName(UserNameField::Uri) => Some(certificate::uri),
             ClientCertPolicy::NotRequested | ClientCertPolicy::Required => None,
         };
-        Ok(ServerTlsConfig { config: Arc::new(config), common_name_of })
+        Ok(ServerTlsConfig { config: Arc::new(config), user_name_of })
     }
 
     fn dial(
@@ -132,6 +132,10 @@ impl PortTlsBuilder {
         let provider = &self.parameters.provider;
         let verifier: Arc<dyn ServerCertVerifier> = match (&self.settings.server_certificate, roots) {
             (ServerCertSource::SelfSigned, _) => verifiers::skip_verification(provider),
+            (_, Some(roots)) if matches!(self.settings.allowed_names, AllowedCertNames::Uris(_)) => {
+                let verifier = verifiers::client_verifier(roots, revoked, &self.settings.allowed_names, provider);
+                verifiers::like_clients(verifier.map_err(|error| self.unverifiable(error))?, provider)
+            }
             (ServerCertSource::None | ServerCertSource::Files(_), roots) => {
                 let roots = roots.map_or_else(system_roots, Ok)?;
                 verifiers::server_verifier(roots, revoked, provider).map_err(|error| self.unverifiable(error))?

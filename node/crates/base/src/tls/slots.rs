@@ -25,7 +25,7 @@ struct ServerSlot {
 pub struct ServerTlsConfig {
     pub config: Arc<rustls::ServerConfig>,
     /// Reads the user name from a verified certificate, if used.
-    pub common_name_of: Option<fn(&CertificateDer<'_>) -> String>,
+    pub user_name_of: Option<fn(&CertificateDer<'_>) -> String>,
 }
 
 impl ServerTls {

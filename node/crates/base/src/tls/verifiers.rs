@@ -14,7 +14,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, SignatureScheme};
 
-use super::certificate::{Roots, common_name};
+use super::certificate::{Roots, common_name, uri};
 use super::signatures::{key_of_version_1, verify_tls12_signature_with_raw_key};
 use super::trusted_certs::{CertificateRole, TrustedCerts};
 use crate::types::AllowedCertNames;
@@ -56,13 +56,19 @@ pub fn server_verifier(
         .with_crls(revoked)
         .allow_unknown_revocation_status()
         .build()?;
-    let known = Some(KnownServers { signed, trusted_certs, provider: Arc::clone(provider) });
+    let known = KnownServers::ByHost { signed, trusted_certs, provider: Arc::clone(provider) };
     Ok(Arc::new(ServerVerifier { known, algorithms: provider.signature_verification_algorithms }))
+}
+
+/// Accepts the servers that `verifier` would accept as clients, whatever their host.
+pub fn like_clients(verifier: Arc<dyn ClientCertVerifier>, provider: &CryptoProvider) -> Arc<dyn ServerCertVerifier> {
+    let known = KnownServers::LikeClients(verifier);
+    Arc::new(ServerVerifier { known, algorithms: provider.signature_verification_algorithms })
 }
 
 /// For members with self-signed certificates: encrypts, but does not authenticate.
 pub fn skip_verification(provider: &CryptoProvider) -> Arc<dyn ServerCertVerifier> {
-    Arc::new(ServerVerifier { known: None, algorithms: provider.signature_verification_algorithms })
+    Arc::new(ServerVerifier { known: KnownServers::All, algorithms: provider.signature_verification_algorithms })
 }
 
 /// For the log.
@@ -92,6 +98,14 @@ impl ClientVerifier {
                 let Ok(parsed) = ParsedCertificate::try_from(certificate) else { return false };
                 let names = hosts.iter().filter_map(|host| ServerName::try_from(host.as_str()).ok());
                 names.into_iter().any(|name| verify_server_name(&parsed, &name).is_ok())
+            }
+            AllowedCertNames::Uris(patterns) => {
+                let uri = uri(certificate);
+                let matches = |pattern: &String| match pattern.strip_suffix('*') {
+                    Some(prefix) => uri.starts_with(prefix),
+                    None => uri == *pattern,
+                };
+                patterns.iter().any(matches)
             }
         }
     }
@@ -131,7 +145,8 @@ impl ClientCertVerifier for ClientVerifier {
         if self.is_allowed(end_entity) {
             return Ok(ClientCertVerified::assertion());
         }
-        let rejected = NameNotAllowed { shown: common_name(end_entity), allowed: self.allowed.clone() };
+        let name_of = if matches!(self.allowed, AllowedCertNames::Uris(_)) { uri } else { common_name };
+        let rejected = NameNotAllowed { shown: name_of(end_entity), allowed: self.allowed.clone() };
         Err(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(rejected)))))
     }
 
@@ -167,17 +182,20 @@ impl ClientCertVerifier for ClientVerifier {
 /// Verifies a server's certificate, and that the server has its private key.
 #[derive(Debug)]
 struct ServerVerifier {
-    /// `None` accepts any certificate.
-    known: Option<KnownServers>,
+    known: KnownServers,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// Accepts certificates signed by a trusted CA, and those of trusted CAs.
 #[derive(Debug)]
-struct KnownServers {
-    signed: Arc<WebPkiServerVerifier>,
-    trusted_certs: TrustedCerts,
-    provider: Arc<CryptoProvider>,
+enum KnownServers {
+    All,
+    /// With a certificate that a trusted CA has signed, or that of a trusted CA.
+    ByHost {
+        signed: Arc<WebPkiServerVerifier>,
+        trusted_certs: TrustedCerts,
+        provider: Arc<CryptoProvider>,
+    },
+    LikeClients(Arc<dyn ClientCertVerifier>),
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -189,7 +207,10 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if let Some(KnownServers { signed, trusted_certs, provider }) = &self.known {
+        if let KnownServers::LikeClients(verifier) = &self.known {
+            verifier.verify_client_cert(end_entity, intermediates, now)?;
+        }
+        if let KnownServers::ByHost { signed, trusted_certs, provider } = &self.known {
             if let Err(error) = signed.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
                 trusted_certs.accept_server_if_trusted(end_entity, server_name, now, error)?;
             }

@@ -32,6 +32,10 @@ impl FeatureLevel {
     pub const PREDECESSORS: Self = Self(5);
     /// Adds secondary clusters.
     pub const REPLICATION: Self = Self(5);
+    /// Adds the authors of events and leases, and the sizes of values beside their keys.
+    pub const AUTHORS: Self = Self(5);
+    /// The roles `holdfast:monitor`, `holdfast:backup` and `holdfast:operator`.
+    pub const BUILTIN_ROLES: Self = Self(5);
     /// The highest level that this version supports. Levels are listed in docs/internals/formats.md.
     pub const SUPPORTED: Self = Self(5);
 }

@@ -28,5 +28,6 @@ pub use rfc3339::Rfc3339;
 pub use size::ByteSize;
 pub use tls::{
     AllowedCertNames, ClientCertPolicy, KeyPairFiles, PortTlsSettings, ServerCertSource, TlsSettings, TlsVersion,
+    UserNameField,
 };
 pub use url::{has_tls, unix_socket_path};

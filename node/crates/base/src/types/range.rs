@@ -41,6 +41,19 @@ impl KeyRange {
         Self { start, end }
     }
 
+    /// The keys that begin with `prefix`.
+    pub fn of_prefix(prefix: Bytes) -> Self {
+        let end = prefix.iter().rposition(|byte| *byte < u8::MAX);
+        let end = end.map(|last| [&prefix[..last], &[prefix[last] + 1]].concat().into());
+        Self::between(prefix, end)
+    }
+
+    /// The keys that are in both. `None` if there are none.
+    pub fn intersection(&self, other: &Self) -> Option<Self> {
+        let end = self.excluded_end().into_iter().chain(other.excluded_end()).min();
+        Some(Self::between((&self.start).max(&other.start).clone(), end)).filter(|keys| !keys.is_empty())
+    }
+
     /// The end as for [`KeyRange::between`].
     pub fn excluded_end(&self) -> Option<Bytes> {
         match &self.end {
@@ -84,6 +97,16 @@ mod tests {
 
     fn range(key: &'static str, end: &'static [u8]) -> KeyRange {
         KeyRange::from_wire(Bytes::from_static(key.as_bytes()), Bytes::from_static(end))
+    }
+
+    #[test]
+    fn prefixes_and_intersections_have_the_expected_ends() {
+        let of = |prefix: &'static [u8]| KeyRange::of_prefix(Bytes::from_static(prefix));
+        assert_eq!([of(b"a/"), of(b"")], [range("a/", b"a0"), range("", b"\0")]);
+        assert_eq!([of(b"a\xff").excluded_end(), of(b"\xff").excluded_end()], [Some("b".into()), None]);
+        assert_eq!(of(b"a").intersection(&range("ab", b"\0")), Some(range("ab", b"b")));
+        assert_eq!(of(b"a").intersection(&range("ab", b"")), Some(range("ab", b"")));
+        assert_eq!(of(b"a").intersection(&of(b"b")), None);
     }
 
     #[test]

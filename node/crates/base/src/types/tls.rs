@@ -55,8 +55,16 @@ pub enum ClientCertPolicy {
     NotRequested,
     /// Required, and signed by a trusted CA.
     Required,
-    /// Also, its common name is the user name.
-    RequiredAsUserName,
+    /// Also, it names the user.
+    RequiredAsUserName(UserNameField),
+}
+
+/// The part of a certificate that names its user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UserNameField {
+    CommonName,
+    /// Its only URI among the alternative names, such as a SPIFFE ID.
+    Uri,
 }
 
 /// Which certificates of a trusted CA are accepted.
@@ -68,6 +76,8 @@ pub enum AllowedCertNames {
     CommonNames(Vec<String>),
     /// The certificate must be valid for one of these.
     Hosts(Vec<String>),
+    /// Its only URI must be one of these, or be below one that ends with `/*`. A server then needs no host name.
+    Uris(Vec<String>),
 }
 
 impl std::fmt::Display for AllowedCertNames {
@@ -76,6 +86,7 @@ impl std::fmt::Display for AllowedCertNames {
             Self::All => f.write_str("any name"),
             Self::CommonNames(names) => write!(f, "common name {}", names.join(" or ")),
             Self::Hosts(hosts) => write!(f, "host {}", hosts.join(" or ")),
+            Self::Uris(uris) => write!(f, "URI {}", uris.join(" or ")),
         }
     }
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use holdfast_base::types::LeaseId;
 use holdfast_proto::log;
 
-use super::permissions::{Gap, Interval, KeyPermissions};
+use super::BuiltinRole;
+use super::permissions::{Gap, Interval, KeyPermissions, KeySet};
 use super::required_access::RequiredAccess;
 use super::rows::{self, AuthState, ROOT, User};
 use crate::lease;
@@ -35,6 +36,13 @@ impl Caller {
             Caller::Anonymous => "",
             Caller::Internal => "(member)",
             Caller::User(identity) => &identity.user,
+        }
+    }
+
+    pub fn user(&self) -> Option<&Arc<str>> {
+        match self {
+            Caller::User(identity) => Some(&identity.user),
+            Caller::Anonymous | Caller::Internal => None,
         }
     }
 
@@ -105,7 +113,7 @@ pub fn check(view: &dyn View, state: &AuthState, caller: &Caller, needs: &[Requi
     }
     let permissions = permissions_of(view, &user)?;
     for need in needs {
-        if !is_granted(view, &permissions, need)? {
+        if !is_granted(view, &user, &permissions, need)? {
             return Err(AccessError::NotPermitted);
         }
     }
@@ -115,6 +123,16 @@ pub fn check(view: &dyn View, state: &AuthState, caller: &Caller, needs: &[Requi
 /// Like [`check`], but whatever the age of the caller's credentials.
 pub fn is_permitted(view: &dyn View, caller: &Caller, needs: &[RequiredAccess]) -> Result<bool, EngineError> {
     Ok(check(view, &AuthState::load(view)?, &caller.at_any_revision(), needs).is_ok())
+}
+
+/// The keys that the caller may read. Fails as [`check`] does for a caller that is no user.
+pub fn readable_keys(view: &dyn View, caller: &Caller) -> Result<KeySet, AccessError> {
+    let state = AuthState::load(view)?;
+    check(view, &state, caller, &[RequiredAccess::User])?;
+    match rows::user(view, caller.name())?.filter(|user| state.is_enabled && !user.is_root()) {
+        Some(user) if *caller != Caller::Internal => Ok(permissions_of(view, &user)?.into_readable()),
+        _ => Ok(KeySet::all()),
+    }
 }
 
 /// The keys that a user may write. `None` if there is no such user.
@@ -133,17 +151,24 @@ fn permissions_of(view: &dyn View, user: &User) -> Result<KeyPermissions, Engine
         if let Some(role) = rows::role(view, name)? {
             granted.extend(role.key_permission);
         }
+        granted.extend(BuiltinRole::named(view, name)?.and_then(BuiltinRole::permission));
     }
     Ok(KeyPermissions::of(granted))
 }
 
-fn is_granted(view: &dyn View, permissions: &KeyPermissions, need: &RequiredAccess) -> Result<bool, EngineError> {
+fn is_granted(
+    view: &dyn View,
+    user: &User,
+    permissions: &KeyPermissions,
+    need: &RequiredAccess,
+) -> Result<bool, EngineError> {
     match need {
         RequiredAccess::Read(keys) => Ok(permissions.can_read(keys)),
         RequiredAccess::Write(keys) => Ok(permissions.can_write(keys)),
         RequiredAccess::WriteKeysOf(lease) => has_no_key_in(view, *lease, permissions.unwritable_gaps()),
         RequiredAccess::ReadKeysOf(lease) => has_no_key_in(view, *lease, permissions.unreadable_gaps()),
         RequiredAccess::User => Ok(true),
+        RequiredAccess::Role(role) => role.is_held_by(view, user),
         RequiredAccess::Root => Ok(false),
     }
 }

@@ -16,6 +16,7 @@
 //! - Users have the union of their roles' ranges. The role `root` grants everything, including administration.
 
 mod auth_cache;
+mod builtin_role;
 mod check;
 mod jwt;
 mod keys;
@@ -27,10 +28,11 @@ mod settings;
 mod token;
 
 pub use auth_cache::AuthCache;
-pub use check::{AccessError, Caller, UserIdentity, check, is_permitted, writable_ranges};
+pub use builtin_role::BuiltinRole;
+pub use check::{AccessError, Caller, UserIdentity, check, is_permitted, readable_keys, writable_ranges};
 pub use jwt::{Jwt, JwtError, JwtIdentity};
 pub use password::{HASH_COST_DEFAULT, PASSWORD_BYTES_MAX, dummy_hash, hash_password, verify_password};
-pub use permissions::KeyPermissions;
+pub use permissions::{KeyPermissions, KeySet};
 pub use required_access::{KeyRequest, RequiredAccess, keys_of_guard, required_access, required_access_of_command};
 pub use rows::{
     AuthState, ROOT, TokenKeys, User, role, role_key, role_row, roles, state_row, user, user_key, user_row, users,

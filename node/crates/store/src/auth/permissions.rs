@@ -37,6 +37,10 @@ impl KeyPermissions {
         self.write.covers(keys)
     }
 
+    pub fn into_readable(self) -> KeySet {
+        self.read
+    }
+
     pub fn into_writable(self) -> Vec<Interval> {
         self.write.intervals
     }
@@ -60,12 +64,27 @@ pub type Interval = (Bytes, Option<Bytes>);
 
 /// Sorted and merged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct KeySet {
+pub struct KeySet {
     intervals: Vec<Interval>,
 }
 
 impl KeySet {
-    fn of(mut intervals: Vec<Interval>) -> Self {
+    pub fn all() -> Self {
+        Self { intervals: vec![Interval::default()] }
+    }
+
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.last_before(key).is_some_and(|(_, end)| end.as_ref().is_none_or(|end| key < &end[..]))
+    }
+
+    /// The parts of `keys` that are in this set, in order.
+    pub fn parts_of<'s>(&'s self, keys: &'s KeyRange) -> impl Iterator<Item = KeyRange> + 's {
+        let first = self.intervals.partition_point(|(_, end)| end.as_ref().is_some_and(|end| *end <= keys.start));
+        let intervals = self.intervals[first..].iter();
+        intervals.map_while(|(start, end)| keys.intersection(&KeyRange::between(start.clone(), end.clone())))
+    }
+
+    pub(crate) fn of(mut intervals: Vec<Interval>) -> Self {
         intervals.sort();
         let mut merged: Vec<Interval> = Vec::with_capacity(intervals.len());
         for (start, end) in intervals {
@@ -90,7 +109,7 @@ impl KeySet {
     }
 
     /// Since intervals are merged, one of them must contain the range.
-    fn covers(&self, keys: &KeyRange) -> bool {
+    pub fn covers(&self, keys: &KeyRange) -> bool {
         // An empty range requires access to its start key.
         let (start, end) = interval_of(keys).unwrap_or_else(|| single_key(&keys.start));
         let Some((_, own_end)) = self.last_before(&start) else { return false };

@@ -12,6 +12,7 @@ use holdfast_proto::log::Guard;
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::guard::Held;
 
+use super::BuiltinRole;
 use crate::lock::key;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +25,8 @@ pub enum RequiredAccess {
     ReadKeysOf(LeaseId),
     /// Any authenticated user.
     User,
+    /// This role, or `root`.
+    Role(BuiltinRole),
     /// The role `root`.
     Root,
 }
@@ -33,7 +36,7 @@ impl RequiredAccess {
     pub fn keys(&self) -> Option<&KeyRange> {
         match self {
             Self::Read(keys) | Self::Write(keys) => Some(keys),
-            Self::WriteKeysOf(_) | Self::ReadKeysOf(_) | Self::User | Self::Root => None,
+            Self::WriteKeysOf(_) | Self::ReadKeysOf(_) | Self::User | Self::Role(_) | Self::Root => None,
         }
     }
 
@@ -91,15 +94,14 @@ fn required_access_of_request(request: &Request) -> Vec<RequiredAccess> {
         Request::LeaseGrant(_) => vec![RequiredAccess::User],
         Request::LeaseRevoke(revoke) => vec![RequiredAccess::User, RequiredAccess::WriteKeysOf(LeaseId(revoke.id))],
         // These affect all users.
-        Request::Compact(_)
-        | Request::JumpRevision(_)
-        | Request::Alarm(_)
+        Request::Compact(_) | Request::Alarm(_) | Request::PolicyChange(_) | Request::RaiseFeatureLevel(_) => {
+            vec![RequiredAccess::Role(BuiltinRole::Operator)]
+        }
+        Request::JumpRevision(_)
         | Request::AuthChange(_)
         | Request::LeaseExpire(_)
         | Request::LeaseCheckpoint(_)
-        | Request::PolicyChange(_)
-        | Request::ReplicationChange(_)
-        | Request::RaiseFeatureLevel(_) => vec![RequiredAccess::Root],
+        | Request::ReplicationChange(_) => vec![RequiredAccess::Root],
     }
 }
 

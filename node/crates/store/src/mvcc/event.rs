@@ -25,7 +25,7 @@ pub struct Event {
 impl Event {
     /// Shares memory with the encoded row.
     pub(super) fn of_row(row: &HistoryRow<'_>, encoded: &Bytes) -> Self {
-        let (key, value) = HistoryRow::key_and_value_of(encoded, row.key.len());
+        let (key, value) = row.key_and_value_in(encoded);
         Self {
             rev: row.meta.mod_rev,
             kind: row.kind,

@@ -10,12 +10,13 @@ use super::rows::{EventKind, EventRevision, HistoryRow, KeyMeta};
 use super::write::store_event;
 
 /// Writes an event with its original revision and metadata. Events must be in order; those before the last compaction
-/// may be missing. Returns the previous metadata of the key.
+/// may be missing. `author` is as in [`super::RevisionWriter::new`]. Returns the previous metadata of the key.
 pub fn import_event(
     overlay: &mut Overlay<'_>,
     rev: EventRevision,
     kind: EventKind,
     kv: &mvccpb::KeyValue,
+    author: Option<&[u8]>,
 ) -> Result<Option<KeyMeta>, ReadError> {
     let previous = key_meta(overlay, &kv.key)?;
     let (key, value): (&[u8], &[u8]) = match kind {
@@ -33,6 +34,6 @@ pub fn import_event(
     };
     let prev = previous.map(|previous| previous.mod_rev);
     let checksum = value_checksum(key, value);
-    store_event(overlay, &HistoryRow { kind, meta, prev, checksum, key, value });
+    store_event(overlay, &HistoryRow { kind, meta, prev, checksum, author, key, value });
     Ok(previous)
 }

@@ -19,6 +19,7 @@
 //! - Compaction at C keeps every event at or after C, because a watch may start there. Of keys without an event at C,
 //!   it also keeps the newest event before C, if that is a put.
 
+pub mod author;
 mod error;
 mod event;
 mod gaps;
@@ -32,6 +33,7 @@ mod revision_bounds;
 mod rows;
 mod step_budget;
 mod value;
+pub mod versions;
 mod write;
 
 #[cfg(test)]
@@ -56,6 +58,6 @@ pub use read::range::{RangeLimits, range, range_up_to};
 pub use read::range_chunks::RangeChunks;
 pub use read::scan::{AsOf, key_meta, list_keys, scan_keys};
 pub use revision_bounds::{RevisionBounds, compacted, revision};
-pub use rows::{EventKind, EventRevision, KeyMeta};
+pub use rows::{EventKind, EventRevision, KeyMeta, VersionRow};
 pub use value::{VerifiedValue, prev_kv, read_value, value_at};
 pub use write::{NewValue, RevisionWriter};

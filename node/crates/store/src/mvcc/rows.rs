@@ -120,20 +120,28 @@ pub(super) struct HistoryRow<'a> {
     pub prev: Option<EventRevision>,
     /// [`holdfast_base::types::value_checksum`], computed when the request was received.
     pub checksum: u32,
+    /// See `author.rs`. Empty if unknown, and `None` below [`holdfast_base::types::FeatureLevel::AUTHORS`].
+    pub author: Option<&'a [u8]>,
     pub key: &'a [u8],
     pub value: &'a [u8],
 }
 
-/// Length without key and value.
+/// Length without author, key and value.
 const HISTORY_HEADER_BYTES: usize = 1 + KEY_META_BYTES + EventRevision::BYTES + 4 + 4;
+/// Added to the kind of a row of History.
+const HAS_AUTHOR: u8 = 2;
 
 impl<'a> HistoryRow<'a> {
     fn encode_to(&self, bytes: &mut BytesMut) {
-        bytes.put_u8(self.kind.encode());
+        bytes.put_u8(self.kind.encode() | self.author.map_or(0, |_| HAS_AUTHOR));
         encode_key_meta(bytes, &self.meta);
         bytes.put_slice(&self.prev.map_or([0; EventRevision::BYTES], EventRevision::encode));
         bytes.put_u32_le(self.checksum);
         bytes.put_u32_le(u32::try_from(self.key.len()).expect("a request is far below 4 GiB"));
+        if let Some(author) = self.author {
+            bytes.put_u8(u8::try_from(author.len()).expect("an author has a limited length"));
+            bytes.put_slice(author);
+        }
         bytes.put_slice(self.key);
         bytes.put_slice(self.value);
     }
@@ -144,49 +152,65 @@ impl<'a> HistoryRow<'a> {
 
     fn parse(rev_key: &[u8], row: &'a [u8]) -> Option<Self> {
         let mut row = Fields(row);
-        let kind = EventKind::decode(row.take(1)?[0])?;
+        let flags = row.u8()?;
+        let kind = EventKind::decode(flags & !HAS_AUTHOR)?;
         let meta = row.key_meta(EventRevision::decode(rev_key)?)?;
         let prev = row.rev().map(|prev| (prev.main.0 != 0).then_some(prev))?;
         let checksum = row.u32()?;
         let key_bytes = row.u32()? as usize;
+        let author = match flags & HAS_AUTHOR {
+            0 => None,
+            _ => Some(row.u8().and_then(|bytes| row.take(bytes.into()))?),
+        };
         let key = row.take(key_bytes)?;
-        Some(Self { kind, meta, prev, checksum, key, value: row.0 })
+        Some(Self { kind, meta, prev, checksum, author, key, value: row.0 })
     }
 
-    /// Slices of the row, not copies.
-    pub fn key_and_value_of(row: &Bytes, key_bytes: usize) -> (Bytes, Bytes) {
-        let value_at = HISTORY_HEADER_BYTES + key_bytes;
-        (row.slice(HISTORY_HEADER_BYTES..value_at), row.slice(value_at..))
+    /// Slices of `encoded`, which is this row, not copies.
+    pub fn key_and_value_in(&self, encoded: &Bytes) -> (Bytes, Bytes) {
+        let value_at = encoded.len() - self.value.len();
+        (encoded.slice(value_at - self.key.len()..value_at), encoded.slice(value_at..))
     }
 }
 
 /// Row of Versions: an event without its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct VersionRow {
+pub struct VersionRow {
     pub kind: EventKind,
     pub meta: KeyMeta,
     pub checksum: u32,
+    /// Present if the row of History has an author, known or not.
+    pub value_bytes: Option<u32>,
 }
 
 impl VersionRow {
+    /// Length without `value_bytes`.
+    pub(super) const BASIC_BYTES: usize = 1 + KEY_META_BYTES + 4;
+
+    pub(super) fn of(event: &HistoryRow<'_>) -> Self {
+        let value_bytes = event.author.map(|_| event.value.len() as u32);
+        Self { kind: event.kind, meta: event.meta, checksum: event.checksum, value_bytes }
+    }
+
     fn encode_to(&self, bytes: &mut BytesMut) {
         bytes.put_u8(self.kind.encode());
         encode_key_meta(bytes, &self.meta);
         bytes.put_u32_le(self.checksum);
+        self.value_bytes.into_iter().for_each(|value_bytes| bytes.put_u32_le(value_bytes));
     }
 
-    pub fn decode(row_key: &[u8], row: &[u8]) -> Result<Self, EngineError> {
+    pub(super) fn decode(row_key: &[u8], row: &[u8]) -> Result<Self, EngineError> {
         Self::parse(row_key, row).ok_or_else(|| corrupt_row(Column::Versions, row_key))
     }
 
     fn parse(row_key: &[u8], row: &[u8]) -> Option<Self> {
         let mut row = Fields(row);
-        let kind = EventKind::decode(row.take(1)?[0])?;
+        let kind = EventKind::decode(row.u8()?)?;
         let rev =
             row_key.len().checked_sub(EventRevision::BYTES).and_then(|at| EventRevision::decode(&row_key[at..]))?;
         let meta = row.key_meta(rev)?;
-        let checksum = row.u32()?;
-        row.0.is_empty().then_some(Self { kind, meta, checksum })
+        let (checksum, value_bytes) = (row.u32()?, row.u32());
+        row.0.is_empty().then_some(Self { kind, meta, checksum, value_bytes })
     }
 }
 
@@ -202,9 +226,10 @@ pub(super) struct EventRows {
 
 impl EventRows {
     pub fn encode(event: &HistoryRow<'_>) -> Self {
-        let HistoryRow { kind, meta, checksum, key, value, .. } = *event;
-        let version_bytes = 1 + KEY_META_BYTES + 4;
+        let HistoryRow { meta, author, key, value, .. } = *event;
+        let version_bytes = VersionRow::BASIC_BYTES + size_of::<u32>();
         let capacity = HISTORY_HEADER_BYTES
+            + author.map_or(0, |author| 1 + author.len())
             + key.len()
             + value.len()
             + escaped_len(key)
@@ -218,7 +243,7 @@ impl EventRows {
         escape_key(key, &mut bytes);
         bytes.put_slice(&meta.mod_rev.encode());
         let version_key_end = bytes.len();
-        VersionRow { kind, meta, checksum }.encode_to(&mut bytes);
+        VersionRow::of(event).encode_to(&mut bytes);
         let version_end = bytes.len();
         meta.encode_to(&mut bytes);
         let bytes = bytes.freeze();
@@ -250,6 +275,10 @@ impl<'a> Fields<'a> {
 
     fn rev(&mut self) -> Option<EventRevision> {
         EventRevision::decode(self.take(EventRevision::BYTES)?)
+    }
+
+    fn u8(&mut self) -> Option<u8> {
+        Some(self.take(1)?[0])
     }
 
     fn u32(&mut self) -> Option<u32> {
@@ -297,15 +326,22 @@ pub(super) fn version_key(key: &[u8], rev: EventRevision) -> Vec<u8> {
 
 /// Decodes the key in a key of Versions.
 pub(super) fn decode_key(row_key: &[u8]) -> Result<Bytes, EngineError> {
-    let mut key = BytesMut::with_capacity(row_key.len());
-    let mut rest = row_key.iter();
-    while let Some(&byte) = rest.next() {
-        match (byte, if byte == 0 { rest.next() } else { None }) {
-            (0, Some(1)) => return Ok(key.freeze()),
-            (0, Some(0xFF)) => key.put_u8(0),
-            (0, _) => break,
-            (byte, _) => key.put_u8(byte),
+    let mut key = Vec::with_capacity(row_key.len());
+    decode_key_into(row_key, &mut key).map(|()| key.into())
+}
+
+/// The same, replacing the content of `key`.
+pub(super) fn decode_key_into(row_key: &[u8], key: &mut Vec<u8>) -> Result<(), EngineError> {
+    key.clear();
+    let mut rest = row_key;
+    while let Some(zero) = rest.iter().position(|byte| *byte == 0) {
+        key.extend_from_slice(&rest[..zero]);
+        match rest.get(zero + 1) {
+            Some(1) => return Ok(()),
+            Some(0xFF) => key.push(0),
+            _ => break,
         }
+        rest = &rest[zero + 2..];
     }
     Err(corrupt_row(Column::Versions, row_key))
 }
@@ -330,18 +366,20 @@ mod tests {
 
     #[test]
     fn rows_round_trip() {
-        let prev = Some(EventRevision { main: Revision(8), sub: 0 });
-        let row = HistoryRow { kind: EventKind::Put, meta: head(), prev, checksum: 77, key: b"k\0", value: b"value" };
-        let EventRows { history: (rev, history), versions: (row_key, version), current } = EventRows::encode(&row);
-        assert_eq!(KeyMeta::decode(b"k", &current).unwrap(), head());
-        assert_eq!(HistoryRow::decode(&rev, &history).unwrap(), row);
-        let shared = HistoryRow::key_and_value_of(&history, row.key.len());
-        assert_eq!((shared.0.as_ref(), shared.1.as_ref()), (row.key, row.value));
+        for (author, value_bytes) in [(None, None), (Some(&b""[..]), Some(5)), (Some(b"author"), Some(5))] {
+            let (kind, prev) = (EventKind::Put, Some(EventRevision { main: Revision(8), sub: 0 }));
+            let row = HistoryRow { kind, meta: head(), prev, checksum: 77, author, key: b"k\0", value: b"value" };
+            let EventRows { history: (rev, history), versions: (row_key, version), current } = EventRows::encode(&row);
+            assert_eq!(KeyMeta::decode(b"k", &current).unwrap(), head());
+            assert_eq!(HistoryRow::decode(&rev, &history).unwrap(), row);
+            let shared = row.key_and_value_in(&history);
+            assert_eq!((shared.0.as_ref(), shared.1.as_ref()), (row.key, row.value));
 
-        let row = VersionRow { kind: EventKind::Put, meta: head(), checksum: 77 };
-        assert_eq!(VersionRow::decode(&row_key, &version).unwrap(), row);
-        assert_eq!(row_key, version_key(b"k\0", head().mod_rev));
-        assert_eq!(decode_key(&row_key).unwrap().as_ref(), b"k\0");
+            let row = VersionRow { kind, meta: head(), checksum: 77, value_bytes };
+            assert_eq!(VersionRow::decode(&row_key, &version).unwrap(), row);
+            assert_eq!(row_key, version_key(b"k\0", head().mod_rev));
+            assert_eq!(decode_key(&row_key).unwrap().as_ref(), b"k\0");
+        }
     }
 
     /// The format must stay readable: a put of `k` = `v` in its first version.
@@ -353,12 +391,16 @@ mod tests {
             version: 1,
             lease: None,
         };
-        let row = HistoryRow { kind: EventKind::Put, meta, prev: None, checksum: 0xAABB_CCDD, key: b"k", value: b"v" };
+        let (kind, checksum) = (EventKind::Put, 0xAABB_CCDD);
+        let row = HistoryRow { kind, meta, prev: None, checksum, author: None, key: b"k", value: b"v" };
         let mut expected = vec![0];
         expected.extend([2, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
         expected.extend([0; 16]);
         expected.extend([0xDD, 0xCC, 0xBB, 0xAA, 1, 0, 0, 0, b'k', b'v']);
         assert_eq!(EventRows::encode(&row).history.1.as_ref(), expected);
+        expected[0] = 2;
+        expected.splice(HISTORY_HEADER_BYTES..HISTORY_HEADER_BYTES, *b"\x03ann");
+        assert_eq!(EventRows::encode(&HistoryRow { author: Some(b"ann"), ..row }).history.1.as_ref(), expected);
         assert_eq!(meta.mod_rev.encode(), [0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0]);
     }
 

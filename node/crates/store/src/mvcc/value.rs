@@ -63,7 +63,7 @@ fn verify_value(key: &[u8], rev: EventRevision, row: Option<Bytes>) -> Result<Ve
     if row.key != key || row.kind != EventKind::Put {
         return Err(ReadError::ChecksumMismatch { key: Bytes::copy_from_slice(key), rev });
     }
-    let (_, value) = HistoryRow::key_and_value_of(&encoded, row.key.len());
+    let (_, value) = row.key_and_value_in(&encoded);
     Ok(VerifiedValue { value, checksum: row.checksum })
 }
 
@@ -76,7 +76,7 @@ pub fn value_at(view: &dyn View, rev: EventRevision) -> Result<Option<mvccpb::Ke
     if row.kind == EventKind::Delete {
         return Ok(None);
     }
-    let (key, value) = HistoryRow::key_and_value_of(&encoded, row.key.len());
+    let (key, value) = row.key_and_value_in(&encoded);
     Ok(Some(row.meta.to_key_value(key, value)))
 }
 

@@ -18,14 +18,16 @@ pub struct NewValue<'a> {
 
 /// Created by the first write; a command without writes has no revision.
 #[derive(Debug)]
-pub struct RevisionWriter {
+pub struct RevisionWriter<'a> {
     base: Revision,
+    author: Option<&'a [u8]>,
     events: Vec<Event>,
 }
 
-impl RevisionWriter {
-    pub fn new(base: Revision) -> Self {
-        Self { base, events: Vec::new() }
+impl<'a> RevisionWriter<'a> {
+    /// `author` is from [`super::author::encode`], or `None` if the feature level has no authors.
+    pub fn new(base: Revision, author: Option<&'a [u8]>) -> Self {
+        Self { base, author, events: Vec::new() }
     }
 
     /// As seen inside the command.
@@ -43,16 +45,16 @@ impl RevisionWriter {
             lease: new.lease,
         };
         let prev = previous.map(|previous| previous.mod_rev);
-        let NewValue { value, checksum, .. } = new;
-        self.record(overlay, &HistoryRow { kind: EventKind::Put, meta, prev, checksum, key, value });
+        let (NewValue { value, checksum, .. }, author) = (new, self.author);
+        self.record(overlay, &HistoryRow { kind: EventKind::Put, meta, prev, checksum, author, key, value });
     }
 
     /// `prev_kv` is the current metadata.
     pub fn delete(&mut self, overlay: &mut Overlay<'_>, key: &[u8], previous: &KeyMeta) {
         let mod_rev = self.next_rev();
         let meta = KeyMeta { mod_rev, create_revision: Revision(0), version: 0, lease: None };
-        let (prev, checksum) = (Some(previous.mod_rev), value_checksum(key, b""));
-        self.record(overlay, &HistoryRow { kind: EventKind::Delete, meta, prev, checksum, key, value: b"" });
+        let (prev, checksum, author) = (Some(previous.mod_rev), value_checksum(key, b""), self.author);
+        self.record(overlay, &HistoryRow { kind: EventKind::Delete, meta, prev, checksum, author, key, value: b"" });
     }
 
     /// The revision, if anything was written.
@@ -80,7 +82,7 @@ impl RevisionWriter {
 pub(super) fn store_event(overlay: &mut Overlay<'_>, event: &HistoryRow<'_>) -> Bytes {
     let EventRows { history, versions, current } = EventRows::encode(event);
     // A slice of the row, because the request's own bytes would keep a whole log entry in memory.
-    let (key, _) = HistoryRow::key_and_value_of(&history.1, event.key.len());
+    let (key, _) = event.key_and_value_in(&history.1);
     let encoded = history.1.clone();
     overlay.put(Column::History, history.0, history.1);
     overlay.put(Column::Versions, versions.0, versions.1);

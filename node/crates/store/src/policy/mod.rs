@@ -107,12 +107,7 @@ pub(crate) fn overlaps_prefix(keys: &KeyRange, prefix: &[u8]) -> bool {
 
 /// The keys with a prefix.
 pub fn range_of_prefix(prefix: &Bytes) -> CountedRange {
-    let mut end = prefix.to_vec();
-    while end.pop_if(|last| *last == u8::MAX).is_some() {}
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    CountedRange { start: prefix.clone(), end: end.into() }
+    CountedRange { start: prefix.clone(), end: KeyRange::of_prefix(prefix.clone()).excluded_end().unwrap_or_default() }
 }
 
 /// The switches `prefix-writes` that are off, with their prefixes.

@@ -11,7 +11,7 @@ use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{AuthChange, AuthChanged};
 
 use super::command::error::CommandError;
-use crate::auth::{self, AccessError, AuthState, Caller, ROOT, RequiredAccess, TokenKeys, User};
+use crate::auth::{self, AccessError, AuthState, BuiltinRole, Caller, ROOT, RequiredAccess, TokenKeys, User};
 use crate::mvcc::Overlay;
 use crate::storage::{Column, View};
 
@@ -176,7 +176,7 @@ impl AuthUpdate<'_, '_> {
 
     fn grant_role(&mut self, request: &pb::AuthUserGrantRoleRequest) -> Result<Effect, CommandError> {
         let mut user = self.user(&request.user)?;
-        if request.role != ROOT {
+        if request.role != ROOT && BuiltinRole::named(self.overlay, &request.role)?.is_none() {
             self.role(&request.role)?;
         }
         let Err(position) = user.fields.roles.binary_search(&request.role) else { return Ok(Effect::SameRevision) };

@@ -15,6 +15,7 @@ use holdfast_proto::log::{
     AuthChange, AuthChanged, Batch, Command, DeferredTxn, FeatureLevelRaised, Outcome, Policy, PolicyChange,
     RaiseFeatureLevel, Replication,
 };
+use holdfast_proto::v1::author::Cause;
 use prost::Message as _;
 
 use super::alarm::{Alarms, RaisedBy};
@@ -27,7 +28,7 @@ use super::txn::read_budget::{ReadBudget, ResponseUse};
 use super::txn::{self, fencing};
 use super::{auth as users, command, feature_level, meta, policy as tenants, revision_jump, times, witness};
 use crate::auth::{self, AuthState, Caller};
-use crate::mvcc::{Overlay, RevisionBounds};
+use crate::mvcc::{Overlay, RevisionBounds, author};
 use crate::policy;
 use crate::storage::{EngineError, View};
 
@@ -155,6 +156,10 @@ pub(super) struct ApplyRun<'v> {
     pub role: EntryRole,
     /// The time in the current entry. It may be earlier than `leader_unix_ms`.
     pub stamp_unix_ms: u64,
+    /// Whether the feature level has authors.
+    pub has_authors: bool,
+    /// Of the current command, encoded. Empty if it has none.
+    pub author: Vec<u8>,
     pub machine: StateMachine,
     pub options: RunOptions,
     /// The current entry's outcomes.
@@ -178,6 +183,8 @@ impl<'v> ApplyRun<'v> {
             role: if replication.is_primary() { EntryRole::Primary } else { EntryRole::Secondary },
             replication,
             stamp_unix_ms: 0,
+            has_authors: crate::storage::feature_level(view)? >= FeatureLevel::AUTHORS,
+            author: Vec::new(),
             machine,
             options,
             is_awaited: true,
@@ -324,6 +331,7 @@ impl<'v> ApplyRun<'v> {
         if let Some(guard) = command.guard.as_ref().filter(|_| !mutant_active!(GuardIgnored)) {
             fencing::check(&self.overlay, guard)?;
         }
+        self.set_author(command, request);
         match request {
             Request::Put(put) => {
                 let checksum = command.value_checksums[0];
@@ -351,12 +359,25 @@ impl<'v> ApplyRun<'v> {
         }
     }
 
+    fn set_author(&mut self, command: &Command, request: &Request) {
+        let cause = match request {
+            // The changes of a migration were made elsewhere. Followed commands set their own authors.
+            _ if !self.has_authors || matches!(request, Request::ReplicationChange(_)) => return self.author.clear(),
+            Request::LeaseExpire(_) => Cause::LeaseExpired,
+            Request::LeaseRevoke(_) => Cause::LeaseRevoked,
+            _ => Cause::Request,
+        };
+        let user = command.caller.as_ref().map_or("", |caller| &caller.user);
+        author::encode(&mut self.author, cause, self.stamp_unix_ms, user, &command.client_address);
+    }
+
     /// Runs a command that may create a revision.
     pub fn with_context<R>(
         &mut self,
         write: impl FnOnce(&mut CommandContext<'_, 'v>) -> Result<R, CommandError>,
     ) -> Result<R, CommandError> {
-        let mut context = CommandContext::new(&mut self.overlay, self.revision_bounds, &self.reads);
+        let author = self.has_authors.then_some(&self.author[..]);
+        let mut context = CommandContext::new(&mut self.overlay, self.revision_bounds, &self.reads, author);
         let response = write(&mut context)?;
         if let Some((revision_events, lease_key_changes)) = context.finish() {
             tenants::count_events(&mut self.overlay, &self.policy, &revision_events.events)?;
@@ -423,6 +444,7 @@ impl<'v> ApplyRun<'v> {
             return Ok(FeatureLevelRaised { level_before: level, level });
         }
         let raised = feature_level::raise(&mut self.overlay, self.machine.supported, request)?;
+        self.has_authors = FeatureLevel(raised.level) >= FeatureLevel::AUTHORS;
         if FeatureLevel(raised.level_before) < FeatureLevel::TIME_INDEX {
             times::record(&mut self.overlay, self.leader_unix_ms, self.revision_bounds.revision)?;
         }

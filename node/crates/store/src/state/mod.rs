@@ -52,7 +52,7 @@ pub use metadata_hash::hash_metadata;
 pub use new_cluster::{begin_cluster, begin_secondary, set_parent_timeline};
 pub use replication::{follower_of, hash_replicated, load as replication, migration_login};
 pub use revision_jump::{ClockBehind, RevisionJump};
-pub use times::revision_at;
+pub use times::{first_second, revision_at};
 pub use txn::deferred::read_deferred;
 pub use txn::{ReadTxnError, read_txn};
 pub use witness::{is_of_witness, witness_rows};

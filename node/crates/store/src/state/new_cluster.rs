@@ -6,7 +6,7 @@ use holdfast_proto::peer::Membership;
 
 use super::{alarm, meta, replication, revision_jump, times};
 use crate::auth::{self, AuthState};
-use crate::lease;
+use crate::lease::{self, Checkpoint};
 use crate::mvcc::Overlay;
 use crate::storage::{Column, Engine, EngineError};
 
@@ -47,8 +47,9 @@ pub(super) fn reset_lease_checkpoints(overlay: &mut Overlay<'_>) -> Result<Vec<L
     let mut leases = lease::stored_leases(overlay)?;
     leases.retain(|stored| stored.remaining.is_some());
     for stored in &leases {
-        let (key, row) = lease::lease_row(stored.id, stored.ttl_s);
-        overlay.put(Column::Lease, key, row);
+        if let Some((key, row)) = lease::checkpointed_row(overlay, Checkpoint { id: stored.id, remaining: None })? {
+            overlay.put(Column::Lease, key, row);
+        }
     }
     Ok(leases.into_iter().map(|stored| stored.id).collect())
 }

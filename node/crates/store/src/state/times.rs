@@ -31,6 +31,14 @@ pub fn revision_at(view: &dyn View, unix_s: u64) -> Result<Option<(Revision, u64
     }
 }
 
+/// The first second for which [`revision_at`] returns a revision that is not compacted.
+pub fn first_second(view: &dyn View) -> Result<Option<u64>, EngineError> {
+    let (all, compacted) = (Scan { from: &[], to: None, backwards: false }, RevisionBounds::load(view)?.oldest());
+    let last_old = rows(view, all, REMOVED_ROWS_MAX, |revision| revision < compacted)?.pop();
+    let before = if last_old.is_some() { last_old } else { rows(view, all, 1, |_| true)?.pop() };
+    Ok(before.and_then(|(key, _)| Some(u64::from_be_bytes(*key.first_chunk()?) + 1)))
+}
+
 /// Adds the row of a second, if the cluster's level has the index.
 pub(super) fn record(overlay: &mut Overlay<'_>, unix_ms: u64, revision: Revision) -> Result<(), EngineError> {
     if feature_level(overlay)? >= FeatureLevel::TIME_INDEX {
@@ -106,7 +114,9 @@ mod tests {
         [10_500, 13_000, 13_999, 11_000, 15_000].into_iter().for_each(|unix_ms| apply(&*engine, unix_ms, put()));
         let seconds = [10, 11, 12, 13, 14, 15, 16];
         assert_eq!(at(seconds), [None, Some(3), Some(3), Some(3), Some(6), Some(6), Some(7)]);
+        assert_eq!(first_second(&*engine.view()).unwrap(), Some(11));
         apply(&*engine, 15_500, command::compact(CompactionRequest { revision: 6, physical: false }));
         assert_eq!(at(seconds), [None, None, None, None, Some(6), Some(6), Some(7)]);
+        assert_eq!(first_second(&*engine.view()).unwrap(), Some(14));
     }
 }

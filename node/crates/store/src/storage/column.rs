@@ -10,8 +10,11 @@
 //! Current    key                          mod rev (16) | create revision i64 | version i64 | lease i64
 //! History    rev                          kind u8 (0 put, 1 delete) | create revision i64 | version i64 |
 //!                                         lease i64 | replaced rev (16) | checksum u32 | key length u32 | key | value
+//!                                         level 5: kind + 2, and before the key: author length u8 | author
 //! Versions   escaped key | rev            kind u8 | create revision i64 | version i64 | lease i64 | checksum u32
-//! Lease      lease id u64                 granted TTL in seconds i64 | remaining ms u64, if checkpointed (level 5)
+//!                                         level 5: then value length u32
+//! Lease      lease id u64                 granted TTL in seconds i64
+//!                                         level 5: then, if it has either, remaining ms u64 (all ones: none) | author
 //! LeaseKey   lease id u64 | key           empty
 //! Meta       a name, see below            see below
 //! Auth       "state"                      enabled u8 | auth revision u64 | token secret (32, none while disabled)
@@ -28,7 +31,7 @@
 //! [`holdfast_base::types::value_checksum`], from the request that wrote the value. `replaced rev` is the live version
 //! that the event replaced, or 0: watchers get the previous value from it, and compaction finds garbage with it. Lease
 //! 0 is none; deletions have 0 for create revision, version and lease. Versions repeats History without values, to
-//! list, count and hash old revisions quickly.
+//! list, count and hash old revisions quickly. `mvcc/author.rs` has the layout of an author.
 //!
 //! ```text
 //! Meta name     value

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use holdfast_base::memory::Share;
 use holdfast_base::types::{Limits, Revision};
 use parking_lot::Mutex;
@@ -49,6 +51,22 @@ pub struct WatchCounts {
     pub watchers: usize,
     pub slow_watchers: usize,
     pub pending_events: usize,
+}
+
+/// Who reads a stream.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WatchClient {
+    pub user: Option<Arc<str>>,
+    pub address: Option<SocketAddr>,
+}
+
+/// The watcher of a stream that is furthest behind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WatcherLag {
+    pub client: WatchClient,
+    pub first_key: Bytes,
+    /// Published revisions that it has yet to pass.
+    pub revisions: i64,
 }
 
 impl fmt::Debug for WatchHub {
@@ -142,9 +160,23 @@ impl WatchHub {
         Revision(self.published.load(Ordering::Acquire))
     }
 
+    /// A copy, so that a report on them does not delay publishing.
+    fn all_queues(&self) -> Vec<Arc<StreamQueues>> {
+        self.registry.lock().streams.values().cloned().collect()
+    }
+
+    /// The streams with a watcher that has yet to take `revision` or an earlier one.
+    pub fn lagging(&self, revision: Revision) -> impl Iterator<Item = WatcherLag> {
+        let published = self.published();
+        self.all_queues().into_iter().filter_map(move |queues| {
+            let (next, first_key) = queues.furthest_behind(published).filter(|(next, _)| *next <= revision)?;
+            let client = queues.client.get().cloned().unwrap_or_default();
+            Some(WatcherLag { client, first_key, revisions: published.next().0 - next.0 })
+        })
+    }
+
     pub fn counts(&self) -> WatchCounts {
-        // Not under the hub's lock, so that a scrape does not delay publishing.
-        let all_queues: Vec<Arc<StreamQueues>> = self.registry.lock().streams.values().cloned().collect();
+        let all_queues = self.all_queues();
         let mut counts = WatchCounts { streams: all_queues.len(), ..WatchCounts::default() };
         for total in all_queues.iter().map(|queues| queues.counts()) {
             counts.watchers += total.watchers;
@@ -185,7 +217,7 @@ impl WatchHub {
         // Under the lock there is no partial publish: older events are in history, later ones will be queued.
         let queue =
             if from > self.published() { WatcherQueue::synced(from) } else { WatcherQueue::Unsynced { next: from } };
-        queues.add(watch_id, queue);
+        queues.add(watch_id, subscription.filter.range.start.clone(), queue);
         registry.index.insert(subscription.clone());
         subscription
     }

@@ -53,7 +53,7 @@ mod watcher_queue;
 mod tests;
 
 pub use filter::watched_range;
-pub use hub::{WatchCounts, WatchHub};
+pub use hub::{WatchClient, WatchCounts, WatchHub, WatcherLag};
 pub use state_source::{CachedState, StateSource};
 pub use step::Step;
 pub use stream::{PROGRESS_INTERVAL_MIN, StreamOptions, WatchError, WatchStream};

@@ -7,6 +7,7 @@ use holdfast_base::types::Revision;
 use holdfast_proto::etcdserverpb::WatchCreateRequest;
 use holdfast_proto::peer::{WatchPosition, watch_position};
 
+use super::hub::WatchClient;
 use super::response::{FragmentLimit, PrevKvOption};
 use super::stream::{WatchStream, Watcher};
 use super::watch_id::WatchId;
@@ -45,6 +46,11 @@ impl WatchStream {
         if position.is_progress_requested {
             self.request_progress();
         }
+    }
+
+    /// For [`super::WatchHub::lagging`]. Only the first call counts.
+    pub fn set_client(&self, client: WatchClient) {
+        self.queues.client.get_or_init(|| client);
     }
 
     /// Removes all watchers, without responses.

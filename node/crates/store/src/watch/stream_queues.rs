@@ -5,12 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use holdfast_base::env::{mutant_active, sometimes};
 use holdfast_base::types::{Limits, Revision};
 use parking_lot::Mutex;
 
+use super::hub::WatchClient;
 use super::watch_id::WatchId;
 use super::watcher_queue::{EventBatch, PushResult, WatcherQueue};
 
@@ -20,12 +22,15 @@ pub type Wake = Arc<dyn Fn() + Send + Sync>;
 
 pub(super) struct StreamQueues {
     wake: Wake,
+    pub client: OnceLock<WatchClient>,
     queues: Mutex<QueueMap>,
 }
 
 #[derive(Default)]
 struct QueueMap {
     by_id: BTreeMap<WatchId, WatcherQueue>,
+    /// The first key that each watcher covers.
+    first_keys: BTreeMap<WatchId, Bytes>,
     /// Watchers with queued events.
     ready: BTreeSet<WatchId>,
     /// Unsynced watchers.
@@ -72,7 +77,7 @@ impl fmt::Debug for StreamQueues {
 
 impl StreamQueues {
     pub fn new(wake: Wake) -> Self {
-        Self { wake, queues: Mutex::default() }
+        Self { wake, client: OnceLock::new(), queues: Mutex::default() }
     }
 
     pub fn wake(&self) {
@@ -88,10 +93,19 @@ impl StreamQueues {
         }
     }
 
+    /// The oldest revision that a watcher has yet to take, and the first key of that watcher.
+    pub fn furthest_behind(&self, published: Revision) -> Option<(Revision, Bytes)> {
+        let queues = self.queues.lock();
+        let behind = queues.ready.iter().chain(&queues.unsynced);
+        let (next, id) = behind.map(|id| (queues.by_id[id].next_revision(published), id)).min()?;
+        Some((next, queues.first_keys[id].clone()))
+    }
+
     // ---- Called by the hub, under its lock ----
 
-    pub fn add(&self, id: WatchId, queue: WatcherQueue) {
+    pub fn add(&self, id: WatchId, first_key: Bytes, queue: WatcherQueue) {
         let mut queues = self.queues.lock();
+        queues.first_keys.insert(id, first_key);
         if matches!(queue, WatcherQueue::Unsynced { .. }) {
             queues.unsynced.insert(id);
         }
@@ -103,6 +117,7 @@ impl StreamQueues {
         let queues = &mut *self.queues.lock();
         let Some(queue) = queues.by_id.remove(&id) else { return };
         queues.pending_events -= queue.events();
+        queues.first_keys.remove(&id);
         queues.ready.remove(&id);
         queues.unsynced.remove(&id);
     }

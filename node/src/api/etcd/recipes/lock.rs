@@ -45,7 +45,7 @@ impl Lock for LockService {
             let header = Some(self.context.member().header_at(held.acquired_revision));
             Ok(LockResponse { header, key: held.key })
         };
-        let mut response = self.lock.unary(request, work).await?;
+        let mut response = self.lock.unary_about(Some(request.get_ref().name.clone()), request, work).await?;
         if let Some(token) = token.get() {
             response.metadata_mut().insert(TOKEN, MetadataValue::from(token.0));
         }
@@ -55,6 +55,6 @@ impl Lock for LockService {
     async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
         let work =
             async |UnlockRequest { key }, call| Ok(UnlockResponse { header: self.recipes.delete(key, call).await? });
-        self.unlock.unary(request, work).await
+        self.unlock.unary_about(Some(request.get_ref().key.clone()), request, work).await
     }
 }

@@ -84,6 +84,8 @@ impl Session {
         let woken = Arc::new(Notify::new());
         let wake = Arc::clone(&woken);
         let options = StreamOptions::new(context.member().limits(), with_jitter(service.progress_interval));
+        let watchers = context.member().hub().open(options, Arc::new(move || wake.notify_one()));
+        watchers.set_client(stream_caller.to_watch_client());
         Self {
             context: context.clone(),
             requests,
@@ -92,7 +94,7 @@ impl Session {
             stream_caller,
             authorized_watches: BTreeMap::new(),
             checked_auth_changes: Some(context.member().auth_cache().changes()),
-            watchers: Some(context.member().hub().open(options, Arc::new(move || wake.notify_one()))),
+            watchers: Some(watchers),
             woken,
             requires_leader: requires_leader(metadata),
         }
@@ -297,10 +299,11 @@ impl Session {
     }
 
     /// Completes the response header, keeping its revision.
-    pub fn complete_header(&self, mut response: WatchResponse) -> WatchResponse {
+    pub fn complete_header(&mut self, mut response: WatchResponse) -> WatchResponse {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         response.header = Some(self.context.member().header_at(Revision(revision)));
-        self.rpc.record_response(&response);
+        let key = response.events.first().and_then(|event| event.kv.as_ref()).map_or(&[][..], |kv| &kv.key);
+        self.stream_caller.record_response(key, &response);
         response
     }
 }

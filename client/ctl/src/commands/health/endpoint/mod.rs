@@ -11,6 +11,7 @@ use holdfast_client::{Client, Code, Error};
 
 use self::output::{EndpointHash, EndpointHealth, EndpointStatus};
 use crate::failure::{Failure, warn};
+use crate::flags::point::RevisionOrTime;
 use crate::output::go;
 use crate::session::Session;
 use crate::session::endpoints::{ClusterArgs, Endpoints, NO_CLIENT_URL};
@@ -34,9 +35,9 @@ pub(crate) enum EndpointCommand {
     Health,
     /// Shows the hash of the history; equal revisions must have equal hashes
     Hashkv {
-        /// Hash up to this revision; 0 is the current one
-        #[arg(long, default_value_t = 0)]
-        rev: i64,
+        /// Hash up to this revision or time (14:31, 5m); 0 is the current one
+        #[arg(long, default_value = "0")]
+        rev: RevisionOrTime,
     },
 }
 
@@ -45,7 +46,7 @@ pub(crate) async fn endpoint(session: &Session, args: EndpointArgs) -> Result<()
     match args.command {
         EndpointCommand::Status => status(session, &endpoints).await,
         EndpointCommand::Health => health(session, &endpoints).await,
-        EndpointCommand::Hashkv { rev } => hash_kv(session, &endpoints, rev).await,
+        EndpointCommand::Hashkv { rev } => hash_kv(session, &endpoints, rev.revision(&session.client).await?).await,
     }
 }
 

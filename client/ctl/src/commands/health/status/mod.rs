@@ -4,6 +4,7 @@
 //! writes; 2 no member answered. For a secondary, the writes are those that it copies from its primary.
 
 mod output;
+mod security;
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -24,9 +25,15 @@ pub(crate) struct StatusArgs {
     /// Repeat every two seconds
     #[arg(long)]
     watch: bool,
+    /// Check each member against the checklist of SECURITY.md instead; exit code 10 with a finding
+    #[arg(long, conflicts_with = "watch")]
+    security: bool,
 }
 
 pub(crate) async fn status(session: &Session, args: StatusArgs) -> Result<(), Failure> {
+    if args.security {
+        return security::security(session).await;
+    }
     let mut ticks = tokio::time::interval(WATCH_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut client = session.client.clone();

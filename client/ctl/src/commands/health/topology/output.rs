@@ -143,6 +143,7 @@ mod tests {
             member_role: 0,
             is_replaying: false,
             memory: None,
+            space: None,
         };
         let zone = |zone: &str, voters_up, has_quorum_without_zone| ZoneQuorum {
             zone: zone.into(),

@@ -2,6 +2,7 @@
 //!
 //! Exit codes: 0 all is well; 10 the output names a problem; 11 the newest state cannot be restored.
 
+mod keys;
 mod output;
 
 use std::path::{Path, PathBuf};
@@ -13,6 +14,8 @@ use holdfast_client::proto::v1::verify_archive_request::Level;
 use holdfast_client::proto::v1::{BackupProgress, DrillReport};
 use holdfast_client::proto::{ProgressLine, utc_text};
 
+use self::keys::KeysCommand;
+pub(super) use self::keys::read_key_file;
 use crate::failure::{Failure, warn};
 use crate::output::{Format, Printer};
 use crate::session::Session;
@@ -44,6 +47,9 @@ pub(crate) enum BackupCommand {
         #[arg(long, value_name = "DIR", default_value = ".")]
         report_dir: PathBuf,
     },
+    /// Lists and changes the keys of an encrypted archive
+    #[command(subcommand)]
+    Keys(KeysCommand),
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -58,7 +64,7 @@ pub(crate) enum VerifyLevel {
 
 pub(crate) async fn backup(session: &Session, command: BackupCommand) -> Result<(), Failure> {
     let (client, printer) = (&session.client, session.printer);
-    if !matches!(command, BackupCommand::List) {
+    if !matches!(command, BackupCommand::List | BackupCommand::Keys(_)) {
         printer.reject_table()?;
     }
     let mut line = ProgressLine::new();
@@ -88,6 +94,7 @@ pub(crate) async fn backup(session: &Session, command: BackupCommand) -> Result<
             unavailable_unless(report.is_latest_restorable)?;
             at_risk_unless(report.problem_count == 0)
         }
+        BackupCommand::Keys(command) => keys::keys(session, command).await,
         BackupCommand::Now => printer.show(&worker(session).await?.create_base(on_progress).await?),
         BackupCommand::Prune { dry_run } => {
             let report = worker(session).await?.prune_archive(dry_run, on_progress).await?;

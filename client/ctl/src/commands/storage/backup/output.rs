@@ -54,6 +54,7 @@ impl Simple for BackupStatusResponse {
         let mut lines = vec![
             format!("Archive:     {}", self.url),
             format!("Timeline:    {}", self.timeline),
+            format!("Encrypted:   {}", if self.is_encrypted { "yes" } else { "no" }),
             format!("Restorable:  {restorable}"),
             format!("Lag:         {:.1} s", seconds(self.lag_ms)),
             format!("Last base:   {}", base.as_deref().unwrap_or("none known")),
@@ -70,6 +71,7 @@ impl ToJson for BackupStatusResponse {
         Object::default()
             .always("url", &self.url)
             .always("timeline", &self.timeline)
+            .always("encrypted", self.is_encrypted)
             .always("restorable", self.is_restorable)
             .always("revision", self.revision)
             .always("lag_ms", self.lag_ms)

@@ -14,7 +14,7 @@ mod start;
 #[cfg(test)]
 mod tests;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use holdfast_client::proto::ProgressLine;
@@ -22,6 +22,7 @@ use holdfast_client::proto::v1::{MigrationPhase, MigrationStatus};
 use holdfast_client::{Client, Error};
 
 use self::output::{Outcome, Report, next_steps};
+use super::retry::{RETRY_INTERVAL, is_transient, repeat};
 use crate::failure::{Failure, warn};
 use crate::output::go;
 use crate::session::Session;
@@ -37,8 +38,6 @@ Every command may be interrupted and repeated. See docs/start/migrate.md.";
 const ABORT_HELP: &str = "\
 First move all clients back to etcd's endpoints: afterwards the new cluster rejects reads, writes and watches. etcd has
 every write. `migrate start` continues an aborted migration.";
-
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MigrateCommand {
@@ -129,42 +128,18 @@ async fn compare(client: &Client, retry: RetryArgs) -> Result<MigrationStatus, F
 }
 
 impl RetryArgs {
-    /// Repeats `call` until it succeeds or is rejected. The timeout counts from the first failure, because a comparison
-    /// may take longer.
-    async fn repeat<T>(self, mut call: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
-        let mut first_failure = None;
-        loop {
-            match call().await {
-                Err(error) if is_transient(&error) => {
-                    if first_failure.is_none() {
-                        warn(&format!("{}; repeating for up to {}", error.message(), go::duration(self.timeout)));
-                    }
-                    if first_failure.get_or_insert_with(Instant::now).elapsed() >= self.timeout {
-                        return Err(error);
-                    }
-                }
-                result => return result,
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-    }
-
-    /// Like [`repeat`](Self::repeat), with a failure that names the `step` and the present state.
+    /// Like [`repeat`], with a failure that names the `step` and the present state.
     async fn run<T>(
         self,
         client: &Client,
         step: &str,
         call: impl AsyncFnMut() -> Result<T, Error>,
     ) -> Result<T, Failure> {
-        match self.repeat(call).await {
+        match repeat(self.timeout, call).await {
             Ok(answer) => Ok(answer),
             Err(error) => Err(explain(client, step, error).await),
         }
     }
-}
-
-fn is_transient(error: &Error) -> bool {
-    matches!(error, Error::Unavailable { .. } | Error::OutcomeUnknown { .. } | Error::Interrupted { .. })
 }
 
 fn is_login_error(error: &Error) -> bool {

@@ -9,7 +9,7 @@ use holdfast_client::{Client, Error, Login, Options};
 
 use super::output::{Outcome, problem, source_name};
 use super::source::SourceArgs;
-use super::{RetryArgs, failure_in, is_login_error, is_transient};
+use super::{failure_in, is_login_error, is_transient, repeat};
 use crate::failure::{Failure, warn};
 use crate::interruption::Interruptions;
 use crate::session::Session;
@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the command waits for a copy that reports a problem, or for a cluster that does not answer.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// Of the request that starts the migration. It is short, because a wrong endpoint is the usual cause.
-const START_RETRY: RetryArgs = RetryArgs { timeout: Duration::from_secs(5) };
+const START_TIMEOUT: Duration = Duration::from_secs(5);
 const GOES_ON: &str = "The migration goes on: `migrate status` shows it, and `migrate abort` stops it.";
 
 #[derive(Debug, Args)]
@@ -66,7 +66,7 @@ pub(super) async fn start(session: &Session, args: StartArgs) -> Result<(), Fail
     let settings =
         MigrationSource { endpoints: source.endpoints, prefix: source.prefix.into(), bytes_per_s_max: args.rate };
     let request = async || target.client.start_migration(settings.clone(), source.credentials.clone()).await;
-    let mut status = match START_RETRY.repeat(request).await {
+    let mut status = match repeat(START_TIMEOUT, request).await {
         Ok(status) => status,
         Err(error @ Error::OutcomeUnknown { .. }) => return Err(error.into()),
         Err(error) => return Err(Failure::error(format!("migration not started or changed: {}", error.message()))),

@@ -30,7 +30,7 @@ pub(crate) struct RestoreArgs {
     /// Keys that begin with this; "" is all keys
     #[arg(long)]
     prefix: OsString,
-    /// revision N, or a time: 14:31, 14:31:05, 2025-06-30 14:31, 2025-06-30T14:31:05Z
+    /// revision N, a time (14:31, 14:31:05, 2025-06-30 14:31, 2025-06-30T14:31:05Z), or a time ago (5m)
     #[arg(long, value_name = "TARGET", num_args = 1..=3, required = true)]
     to: Vec<String>,
     /// Read the target, which may be `latest`, from the archive of an earlier cluster; see `holdfast restore --list`

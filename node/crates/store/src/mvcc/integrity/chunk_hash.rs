@@ -8,7 +8,7 @@
 //! [`ReadError::Compacted`].
 //!
 //! ```text
-//! sha256 over, for each row of Versions:  its key | its value (29 bytes) | length of the History row u32 | that row
+//! sha256 over, for each row of Versions:  its key | its value | length of the History row u32 | that row
 //! ```
 
 use std::ops::ControlFlow;
@@ -173,8 +173,7 @@ impl ChunkPass {
         let event = view.get(Column::History, &rev.encode())?;
         let event = event.ok_or_else(|| corrupt_row(Column::History, &rev.encode()))?;
         let decoded = decode_verified(rev, &event)?;
-        let is_same = (decoded.kind, decoded.meta, decoded.checksum) == (row.kind, row.meta, row.checksum);
-        if !is_same || decode_key(&row_key)? != decoded.key {
+        if VersionRow::of(&decoded) != row || decode_key(&row_key)? != decoded.key {
             return Err(corrupt_row(Column::Versions, &row_key).into());
         }
         self.hasher.update(&row_key);

@@ -64,7 +64,7 @@ pub struct HashPass {
 struct PendingRow {
     row_key: Vec<u8>,
     row: VersionRow,
-    /// The encoded row.
+    /// The encoded row without the size of the value, so that the hash does not depend on the feature level.
     bytes: Vec<u8>,
 }
 
@@ -116,7 +116,7 @@ impl HashPass {
         if row.meta.mod_rev.main > self.at {
             return Ok(());
         }
-        let row = PendingRow { row_key: row_key.to_owned(), row, bytes: bytes.to_owned() };
+        let row = PendingRow { row_key: row_key.to_owned(), row, bytes: bytes[..VersionRow::BASIC_BYTES].to_owned() };
         if row.encoded_key().is_empty() {
             return Err(corrupt_row(Column::Versions, row_key).into());
         }

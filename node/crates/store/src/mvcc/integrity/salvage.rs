@@ -41,10 +41,8 @@ impl Version {
 
     /// Adds this version and its row of History. Adds nothing and returns `false` unless `event` verifies.
     pub fn restore(&self, event: Bytes, batch: &mut Batch) -> bool {
-        let VersionRow { kind, meta, checksum } = self.row;
-        let is_valid = decode_verified(self.rev(), &event).is_ok_and(|event| {
-            (event.kind, event.meta, event.checksum, event.key) == (kind, meta, checksum, &self.key)
-        });
+        let is_valid = decode_verified(self.rev(), &event)
+            .is_ok_and(|event| VersionRow::of(&event) == self.row && event.key == self.key);
         let is_valid = is_valid || mutant_active!(MergeUnverified);
         if is_valid {
             batch.put(Column::Versions, self.row_key.clone(), self.encoded.clone());

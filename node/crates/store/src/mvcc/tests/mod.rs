@@ -20,7 +20,7 @@ use crate::storage::{Column, Engine, EngineError, Scan, ScanStep, View};
 /// `None` deletes. Ignores deletions of missing keys.
 fn write(overlay: &mut Overlay<'_>, changes: &[(&str, Option<&str>)]) -> Revision {
     let mut bounds = RevisionBounds::load(overlay).unwrap();
-    let mut writer = RevisionWriter::new(bounds.revision);
+    let mut writer = RevisionWriter::new(bounds.revision, None);
     for (key, value) in changes {
         let key = key.as_bytes();
         let previous = key_meta(overlay, key).unwrap();

@@ -23,15 +23,20 @@ pub(crate) struct CommandContext<'s, 'v> {
     overlay: &'s mut Overlay<'v>,
     /// From before the command.
     revision_bounds: RevisionBounds,
-    writer: RevisionWriter,
+    writer: RevisionWriter<'s>,
     reads: &'s ReadBudget,
     gaps: KeyGaps,
     lease_key_changes: Vec<(LeaseId, i64)>,
 }
 
 impl<'s, 'v> CommandContext<'s, 'v> {
-    pub fn new(overlay: &'s mut Overlay<'v>, bounds: RevisionBounds, reads: &'s ReadBudget) -> Self {
-        let writer = RevisionWriter::new(bounds.revision);
+    pub fn new(
+        overlay: &'s mut Overlay<'v>,
+        bounds: RevisionBounds,
+        reads: &'s ReadBudget,
+        author: Option<&'s [u8]>,
+    ) -> Self {
+        let writer = RevisionWriter::new(bounds.revision, author);
         Self {
             overlay,
             revision_bounds: bounds,

@@ -10,7 +10,7 @@ use holdfast_proto::log::{LeaseCheckpoint, LeaseCheckpointed, LeaseExpire, Lease
 
 use super::context::lease_id;
 use super::error::CommandError;
-use crate::lease::{self, Checkpoint, LeaseChange};
+use crate::lease::{self, Checkpoint, LeaseChange, StoredLease};
 use crate::state::machine::ApplyRun;
 use crate::storage::Column;
 
@@ -27,7 +27,7 @@ impl ApplyRun<'_> {
     }
 
     pub fn store_lease(&mut self, id: LeaseId, ttl_s: i64) {
-        let (row_key, row) = lease::lease_row(id, ttl_s);
+        let (row_key, row) = lease::full_row(StoredLease { id, ttl_s, remaining: None }, &self.author);
         self.overlay.put(Column::Lease, row_key, row);
         self.effects.lease_changes.push(LeaseChange::Granted { id, ttl_s });
     }
@@ -66,8 +66,7 @@ impl ApplyRun<'_> {
         for lease in &request.leases {
             let checkpoint =
                 Checkpoint { id: LeaseId(lease.id), remaining: lease.remaining_ms.map(Duration::from_millis) };
-            if let Some(ttl_s) = lease::granted(&self.overlay, checkpoint.id)? {
-                let (row_key, row) = lease::checkpointed_row(checkpoint, ttl_s);
+            if let Some((row_key, row)) = lease::checkpointed_row(&self.overlay, checkpoint)? {
                 self.overlay.put(Column::Lease, row_key, row);
                 self.effects.lease_changes.push(LeaseChange::Checkpointed(checkpoint));
             }

@@ -97,7 +97,7 @@ fn deleted_keys(own: &dyn View, base: &dyn View, seeding: &mut Seeding) -> Resul
                 // After all events that the primary had in this revision.
                 let sub = (seeding.steps << 32) + deleted.len() as u64;
                 let kv = Some(KeyValue { key, mod_revision: seeding.next_revision, ..KeyValue::default() });
-                deleted.push(Event { kv, is_deletion: true, sub });
+                deleted.push(Event { kv, is_deletion: true, sub, author: None });
             }
             Ok(ControlFlow::Continue(()))
         })?;
@@ -115,10 +115,14 @@ fn next_events(base: &dyn View, seeding: &mut Seeding) -> Result<Vec<Event>, Rea
     mvcc::scan_events(base, from, &mut |event| {
         bytes += event.key.len() + event.value.len() + ROW_BYTES;
         let (kv, is_deletion) = (Some(event.to_key_value()), event.kind == EventKind::Delete);
-        events.push(Event { kv, is_deletion, sub: event.rev.sub });
+        events.push(Event { kv, is_deletion, sub: event.rev.sub, author: None });
         (seeding.next_revision, seeding.next_sub) = (event.rev.main.0, event.rev.sub + 1);
         if bytes > STEP_BYTES { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
+    for event in &mut events {
+        let main = Revision(event.kv.as_ref().map_or(0, |kv| kv.mod_revision));
+        event.author = mvcc::versions::encoded_author(base, EventRevision { main, sub: event.sub })?;
+    }
     if events.is_empty() {
         seeding.set_phase(Phase::Rows);
     }
@@ -190,18 +194,16 @@ impl ApplyRun<'_> {
         if let Some(level) = import.end.as_ref().and_then(|end| end.feature_level.as_ref()) {
             feature_level::raise(&mut self.overlay, self.machine.supported, level)?;
         }
-        for Event { kv, is_deletion, sub } in import.events.iter().filter(|_| !self.machine.is_witness) {
+        for Event { kv, is_deletion, sub, author } in import.events.iter().filter(|_| !self.machine.is_witness) {
             let kv = kv.as_ref().ok_or(CommandError::Unknown)?;
             let rev = EventRevision { main: Revision(kv.mod_revision), sub: *sub };
             if rev.main > self.options.last_revision {
                 break;
             }
-            mvcc::import_event(
-                &mut self.overlay,
-                rev,
-                if *is_deletion { EventKind::Delete } else { EventKind::Put },
-                kv,
-            )?;
+            let kind = if *is_deletion { EventKind::Delete } else { EventKind::Put };
+            // A row has one byte for the length.
+            let author = author.as_deref().filter(|author| u8::try_from(author.len()).is_ok());
+            mvcc::import_event(&mut self.overlay, rev, kind, kv, author)?;
             self.revision_bounds.revision = rev.main;
         }
         for Row { range, key, value } in &import.rows {

@@ -153,7 +153,8 @@ impl ApplyRun<'_> {
             let kv = event.kv.as_ref().ok_or(CommandError::Unknown)?;
             let rev = EventRevision { main: Revision(kv.mod_revision), sub: event.sub };
             let kind = if event.is_deletion { EventKind::Delete } else { EventKind::Put };
-            if let Some(id) = mvcc::import_event(&mut self.overlay, rev, kind, kv)?.and_then(|meta| meta.lease) {
+            let previous = mvcc::import_event(&mut self.overlay, rev, kind, kv, self.has_authors.then_some(&[]))?;
+            if let Some(id) = previous.and_then(|meta| meta.lease) {
                 self.overlay.delete(Column::LeaseKey, lease::attachment(id, &kv.key));
             }
             if let Some(id) = self.keep_lease_of(kv)? {

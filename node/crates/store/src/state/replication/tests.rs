@@ -205,6 +205,12 @@ fn import_leads_to_the_base_also_if_that_changes_meanwhile() {
         [&a, &b].into_iter().for_each(Cluster::collect_garbage);
         let rows = |cluster: &Cluster| crate::state::tests::rows(&*cluster.engine.view(), Column::Versions);
         assert!(a.hash() == b.hash() && rows(&a) == rows(&b), "seed {seed}");
+        let authors = |cluster: &Cluster| {
+            let (view, revs) = (cluster.engine.view(), crate::state::tests::rows(&*a.engine.view(), Column::History));
+            let revs = revs.into_iter().map(|(rev, _)| mvcc::EventRevision::decode(&rev).unwrap());
+            revs.map(|rev| mvcc::versions::encoded_author(&*view, rev).unwrap()).collect::<Vec<_>>()
+        };
+        assert_eq!(authors(&a), authors(&b), "seed {seed}");
     }
 }
 

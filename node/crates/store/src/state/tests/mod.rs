@@ -15,7 +15,7 @@ mod fixture;
 mod grouping;
 mod idempotency;
 mod machine;
-mod member;
+pub(crate) mod member;
 mod model;
 mod overlaps;
 mod parse;

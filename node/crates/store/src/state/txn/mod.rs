@@ -133,7 +133,7 @@ pub fn read_txn(view: &dyn View, request: &TxnRequest) -> Result<TxnResponse, Re
     }
     let bounds = RevisionBounds::load(view).map_err(ReadError::from)?;
     let (mut overlay, reads) = (Overlay::new(view), ReadBudget::outside_apply());
-    let response = run(&mut CommandContext::new(&mut overlay, bounds, &reads), request, &[]);
+    let response = run(&mut CommandContext::new(&mut overlay, bounds, &reads, None), request, &[]);
     if !reads.is_complete() {
         return Err(ReadTxnError::TooLarge);
     }

@@ -40,7 +40,7 @@ impl WatchFixture {
         let view = self.engine.view();
         let mut bounds = RevisionBounds::load(&*view).unwrap();
         let mut overlay = Overlay::new(&*view);
-        let mut writer = RevisionWriter::new(bounds.revision);
+        let mut writer = RevisionWriter::new(bounds.revision, None);
         for change in changes {
             match change {
                 Change::Put { key, value } => {

@@ -7,8 +7,9 @@ use holdfast_base::rt;
 use holdfast_proto::v1::DoctorCheck;
 use holdfast_proto::v1::doctor_check::Result as CheckResult;
 
-use super::objects::{PROBES, key_of, sha256, store_error, within};
-use super::{Archive, ArchiveError, PutMode, StoreError};
+use super::{PutMode, StoreError};
+use crate::archive::objects::{PROBES, key_of, sha256, store_error, within};
+use crate::archive::{Archive, ArchiveError};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Stores report whole seconds.
@@ -38,6 +39,13 @@ impl Archive {
         F: Future<Output = DoctorCheck>,
     {
         use CheckResult::{Failed, Passed, Warning};
+        // First, because a probe would make an empty archive look like a plain one.
+        let encryption = match rt::timeout(2 * TIMEOUT, Box::pin(self.without_retries().check_encryption())).await {
+            Ok(Ok(encryption)) => encryption,
+            Ok(Err(ArchiveError::Key(error))) => return vec![check("encryption", Failed, error)],
+            Ok(Err(error)) => return vec![check("access", Failed, error.to_string())],
+            Err(_elapsed) => return vec![check("access", Failed, "no answer")],
+        };
         let key = key_of(PROBES, &[rt::random_u64()], &sha256(&PROBE));
         let (store, path) = (self.store(), self.path(&key));
         let before = rt::wall_unix_ms();
@@ -73,7 +81,18 @@ impl Archive {
             Ok(()) => check("delete", Warning, "allowed: retention needs it, but so would an attacker"),
             Err(error) => check("delete", Passed, format!("rejected, so retention cannot free space: {error}")),
         });
+        checks.extend(encryption);
         checks
+    }
+
+    /// `None` if the archive is plain.
+    async fn check_encryption(self) -> Result<Option<DoctorCheck>, ArchiveError> {
+        if self.key_for_writing().await?.is_none() {
+            return Ok(None);
+        }
+        let damaged = self.verify_keyring().await?;
+        let result = if damaged.is_empty() { CheckResult::Passed } else { CheckResult::Warning };
+        Ok(Some(check("encryption", result, damaged.join("; "))))
     }
 }
 

@@ -1,5 +1,7 @@
 //! The settings of a node, resolved from the command line, the environment and the configuration file.
 
+mod security;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,0 +1,201 @@
+//! `diff`: the keys of a prefix that were written between two times or revisions.
+
+use std::ffi::OsString;
+
+use clap::Args;
+use holdfast_client::proto::utc_text;
+use holdfast_client::proto::v1::{DiffRequest, HistoryStart, KeyChange};
+use holdfast_client::{Client, Code, Error};
+
+use super::level::warn_if_partial;
+use super::{value_diff, version};
+use crate::failure::Failure;
+use crate::flags::point::RevisionOrTime;
+use crate::flags::values::{ConsistencyArgs, bytes};
+use crate::output::{ByteStyle, Json, Object, Simple, Tabular, ToJson, author, counted, lines, to_json};
+use crate::session::Session;
+
+pub(crate) const HELP: &str = "\
+Compares two states within the cluster's history, and names the last write of each key. A key that was created and
+deleted between them is not shown.
+
+  + added     ~ changed     - deleted     = written, and has the same value again";
+
+#[derive(Debug, Args)]
+pub(crate) struct DiffArgs {
+    /// Keys that begin with this; "" is all keys
+    prefix: OsString,
+    /// The earlier state: a revision, a time (14:31, 2025-06-30T14:31:05Z) or a time ago (5m)
+    #[arg(long, value_name = "WHEN")]
+    from: RevisionOrTime,
+    /// The later state [default: now]
+    #[arg(long, value_name = "WHEN")]
+    to: Option<RevisionOrTime>,
+    /// Omit the values
+    #[arg(long)]
+    keys_only: bool,
+    #[command(flatten)]
+    pub(crate) consistency: ConsistencyArgs,
+}
+
+pub(crate) async fn diff(session: &Session, args: DiffArgs) -> Result<(), Failure> {
+    session.printer.reject_table()?;
+    if matches!(args.from, RevisionOrTime::Revision(..=0)) {
+        return Err(Failure::args("--from is not in the past; use a time, or a revision from 1 on"));
+    }
+    let client = &session.client;
+    let (from_revision, to_revision) = match resolve_period(client, &args).await {
+        Ok(period) => period,
+        Err(error) => return Err(explain(client, &args, error).await),
+    };
+    if (1..from_revision).contains(&to_revision) {
+        return Err(Failure::args("--to must not be earlier than --from"));
+    }
+    let mut request = DiffRequest {
+        prefix: bytes(args.prefix.clone()).into(),
+        from_revision,
+        to_revision,
+        keys_only: args.keys_only,
+        serializable: args.consistency.is_serializable(),
+        ..DiffRequest::default()
+    };
+    let mut totals = DiffTotals { from: args.from, from_revision, ..DiffTotals::default() };
+    loop {
+        let page = match client.diff(request.clone()).await {
+            Ok(page) => page,
+            Err(error) => return Err(explain(client, &args, error).await),
+        };
+        for change in &page.changes {
+            let change = ChangedKey { change, has_values: !args.keys_only };
+            totals.counts[change.kind() as usize] += 1;
+            session.printer.show(&change)?;
+        }
+        if page.next_key.is_empty() {
+            warn_if_partial(page.is_partial);
+            return session.printer.show(&DiffTotals { to_revision: page.to_revision, ..totals });
+        }
+        (request.start_key, request.to_revision) = (page.next_key, page.to_revision);
+    }
+}
+
+async fn resolve_period(client: &Client, args: &DiffArgs) -> Result<(i64, i64), Error> {
+    Ok((args.from.revision(client).await?, args.to.unwrap_or_default().revision(client).await?))
+}
+
+/// If the period begins before the cluster's history, adds where that begins and what reads the archive.
+async fn explain(client: &Client, args: &DiffArgs, error: Error) -> Failure {
+    if error.code() != Some(Code::OutOfRange) || error.message().contains("future") {
+        return error.into();
+    }
+    let Ok(status) = client.backup_status().await else { return error.into() };
+    let HistoryStart { compact_revision, unix_s } = status.history_start.unwrap_or_default();
+    let start = match (unix_s, compact_revision.max(1)) {
+        (0, _) if matches!(args.from, RevisionOrTime::UnixS(_)) => return error.into(),
+        (0, revision) => format!("revision {revision}"),
+        (_, revision) => format!("{}, or revision {revision}", utc_text(unix_s * 1000)),
+    };
+    let advice = if compact_revision == 0 {
+        "use that, or a later point".to_owned()
+    } else if status.url.is_empty() {
+        "use that, or a later point: the cluster has no archive".to_owned()
+    } else {
+        let prefix = ByteStyle::Raw.escaped(args.prefix.as_encoded_bytes());
+        format!("`restore --prefix \"{prefix}\" --to '{}' --dry-run` compares with the archive", args.from)
+    };
+    Failure::error(format!("history does not reach back to {}: it begins at {start}; {advice}", args.from))
+}
+
+#[derive(Clone, Copy)]
+enum ChangeKind {
+    Added,
+    Changed,
+    Deleted,
+    Rewritten,
+}
+
+/// The sign and the name of each [`ChangeKind`].
+const KINDS: [(char, &str); 4] = [('+', "added"), ('~', "changed"), ('-', "deleted"), ('=', "rewritten")];
+
+struct ChangedKey<'a> {
+    change: &'a KeyChange,
+    has_values: bool,
+}
+
+impl ChangedKey<'_> {
+    fn kind(&self) -> ChangeKind {
+        match self.values() {
+            [None, _] => ChangeKind::Added,
+            [_, None] => ChangeKind::Deleted,
+            _ if self.change.is_value_equal => ChangeKind::Rewritten,
+            _ => ChangeKind::Changed,
+        }
+    }
+
+    fn values(&self) -> [Option<&[u8]>; 2] {
+        [&self.change.before, &self.change.after].map(|end| end.as_ref().and_then(version::value))
+    }
+
+    fn key(&self) -> &[u8] {
+        self.change.after.as_ref().and_then(|after| after.kv.as_ref()).map_or(&[], |kv| &kv.key)
+    }
+
+    fn diff(&self, bytes: ByteStyle) -> Vec<String> {
+        let [before, after] = self.values();
+        let is_shown = self.has_values && !self.change.is_value_equal;
+        if is_shown { value_diff::between(before, after, bytes) } else { Vec::new() }
+    }
+}
+
+impl Simple for ChangedKey<'_> {
+    fn simple(&self, bytes: ByteStyle) -> Vec<u8> {
+        let (KeyChange { after, writes, .. }, (sign, _)) = (self.change, KINDS[self.kind() as usize]);
+        let revision = after.as_ref().map_or(0, version::revision);
+        let author = author::when_and_who(after.as_ref().and_then(|after| after.author.as_ref()));
+        let writes = if *writes > 1 { format!("  (the last of {writes} writes)") } else { String::new() };
+        let heading = format!("{sign} {}  revision {revision}  {author}{writes}", bytes.escaped(self.key()));
+        lines([heading].into_iter().chain(value_diff::indented(&self.diff(bytes))))
+    }
+}
+
+impl ToJson for ChangedKey<'_> {
+    fn json(&self) -> Json {
+        Object::default()
+            .bytes("key", self.key())
+            .always("change", KINDS[self.kind() as usize].1)
+            .always("writes", self.change.writes)
+            .message("before", self.change.before.as_ref())
+            .message("after", self.change.after.as_ref())
+            .unless_zero("diff", &self.diff(ByteStyle::Raw))
+            .into()
+    }
+}
+
+#[derive(Default)]
+struct DiffTotals {
+    from: RevisionOrTime,
+    from_revision: i64,
+    to_revision: i64,
+    /// By [`ChangeKind`].
+    counts: [u64; 4],
+}
+
+impl Simple for DiffTotals {
+    fn simple(&self, _: ByteStyle) -> Vec<u8> {
+        let Self { from, from_revision, to_revision, counts: [added, changed, deleted, rewritten] } = *self;
+        let time = if matches!(from, RevisionOrTime::UnixS(_)) { format!(" ({from})") } else { String::new() };
+        let rewritten =
+            if rewritten > 0 { format!(", {rewritten} rewritten with the same value") } else { String::new() };
+        let counts = format!("{} added, {changed} changed, {deleted} deleted{rewritten}", counted(added, "key"));
+        format!("From revision {from_revision}{time} to {to_revision}: {counts}.\n").into_bytes()
+    }
+}
+
+to_json!(
+    DiffTotals: totals => KINDS.iter().zip(totals.counts).fold(
+        Object::default().always("from_revision", totals.from_revision).always("to_revision", totals.to_revision),
+        |object, ((_, name), count)| object.always(name, count),
+    ),
+);
+
+impl Tabular for ChangedKey<'_> {}
+impl Tabular for DiffTotals {}

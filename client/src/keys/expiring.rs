@@ -1,0 +1,150 @@
+//! A put with a TTL: the grant of a lease, and then the put with that lease.
+//!
+//! These are two writes, so [`ExpiringPut`] is a type of its own, which neither a transaction nor an outbox accepts.
+
+use std::future::IntoFuture;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use holdfast_proto::etcdserverpb::{PutRequest, PutResponse};
+use prost::Message as _;
+use sha2::{Digest as _, Sha256};
+use tonic::Code;
+
+use crate::client::RequestSettings;
+use crate::{AttachedKeys, Client, Error, ExecutionStatus, Put};
+
+/// Short, because the caller waits for the error of its put, and the lease also ends by itself.
+const REVOKE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Writes one key that expires. See [`Put::ttl`].
+#[derive(Clone, Debug)]
+#[must_use = "a put does nothing until it is awaited"]
+pub struct ExpiringPut {
+    put: Put<Client>,
+    ttl: Duration,
+}
+
+/// The result of an [`ExpiringPut`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct ExpiringPutResponse {
+    /// The response of the put.
+    pub put: PutResponse,
+    /// The ID of the key's lease. Renewing it extends the life of the key.
+    pub lease: i64,
+    /// The granted TTL. It is above the requested one if that is below the server's minimum.
+    pub ttl_s: i64,
+}
+
+struct GrantedLease {
+    id: i64,
+    ttl_s: i64,
+    /// False if an earlier call with the same idempotency key has granted it.
+    is_new: bool,
+}
+
+impl Put<Client> {
+    /// Lets the key expire after `ttl`, by a new lease of its own. The TTL is rounded up to whole seconds, and the
+    /// server raises it to its minimum, which is a few seconds. Call this after the other options.
+    ///
+    /// The grant and the put share one deadline, and an error describes the put. After a rejected put, the lease is
+    /// revoked. With an [idempotency key](Client::with_idempotency_key), a repetition does not extend the key's life.
+    ///
+    /// The put fails with [`Error::InvalidArgument`] if `ttl` is zero, or with [`lease`](Self::lease) or
+    /// [`ignore_lease`](Self::ignore_lease). In a transaction, a guarded write or an outbox, use a lease instead:
+    ///
+    /// ```compile_fail,E0277
+    /// # fn example(client: holdfast_client::Client, ttl: std::time::Duration) {
+    /// client.txn().then(client.put("key", "value").ttl(ttl));
+    /// # }
+    /// ```
+    pub fn ttl(self, ttl: Duration) -> ExpiringPut {
+        ExpiringPut { put: self, ttl }
+    }
+}
+
+impl IntoFuture for ExpiringPut {
+    type Output = Result<ExpiringPutResponse, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.send())
+    }
+}
+
+impl ExpiringPut {
+    async fn send(self) -> Result<ExpiringPutResponse, Error> {
+        let ttl_s = self.checked_ttl_s()?;
+        let Put { request, client } = self.put;
+        let settings = RequestSettings { deadline: Some(client.request_deadline()), ..client.settings.clone() };
+        let caller_key = settings.key.clone();
+        let grantor = client.with_settings(RequestSettings { key: None, ..settings.clone() });
+        let granted = match &caller_key {
+            Some(key) => grant_once(&grantor, derive_lease_id(key.text(), &request, ttl_s), ttl_s).await,
+            None => grant(&grantor, 0, ttl_s).await,
+        };
+        let lease = granted.map_err(|error| match error {
+            // At most an unused lease exists. The put was not sent.
+            Error::OutcomeUnknown { code, message } => Error::Unavailable { code, message },
+            error => error,
+        })?;
+        let error = match (Put { request, client: client.with_settings(settings) }).lease(lease.id).await {
+            Ok(put) => return Ok(ExpiringPutResponse { put, lease: lease.id, ttl_s: lease.ttl_s }),
+            Err(error) => error,
+        };
+        // A revocation deletes the key if it was written, also by a concurrent call with the same idempotency key.
+        let is_unused = match caller_key {
+            Some(_) => lease.is_new && matches!(error, Error::Rejected { .. } | Error::InvalidArgument(_)),
+            None => error.execution_status() == ExecutionStatus::NotExecuted,
+        };
+        if is_unused {
+            let _expires_anyway = client.long_lived().with_timeout(REVOKE_TIMEOUT).lease_revoke(lease.id).await;
+        }
+        Err(error)
+    }
+
+    fn checked_ttl_s(&self) -> Result<i64, Error> {
+        if self.put.request.lease != 0 || self.put.request.ignore_lease {
+            return Err(Error::InvalidArgument("put has both a TTL and a lease; use only one".to_owned()));
+        }
+        if self.ttl.is_zero() {
+            return Err(Error::InvalidArgument("TTL is zero; omit it for a key that does not expire".to_owned()));
+        }
+        // The server rejects a TTL that is too large.
+        Ok(i64::try_from(self.ttl.as_nanos().div_ceil(1_000_000_000)).unwrap_or(i64::MAX))
+    }
+}
+
+/// The server chooses the ID if `id` is 0.
+async fn grant(client: &Client, id: i64, ttl_s: i64) -> Result<GrantedLease, Error> {
+    let granted = client.lease_grant_with_id(id, ttl_s).await?;
+    Ok(GrantedLease { id: granted.id, ttl_s: granted.ttl, is_new: true })
+}
+
+/// Grants the lease `id`, or uses the one that an earlier call has granted.
+async fn grant_once(client: &Client, id: i64, ttl_s: i64) -> Result<GrantedLease, Error> {
+    match grant(client, id, ttl_s).await {
+        Err(Error::Rejected { code: Code::FailedPrecondition, message }) if message.contains("already exists") => {}
+        granted => return granted,
+    }
+    let earlier = client.lease_time_to_live(id, AttachedKeys::List).await?;
+    if earlier.ttl < 0 {
+        return grant(client, id, ttl_s).await;
+    }
+    if earlier.keys.is_empty() {
+        // The earlier put was not executed, so the whole TTL is still due.
+        client.lease_keep_alive_once(id).await?;
+    }
+    Ok(GrantedLease { id, ttl_s: earlier.granted_ttl, is_new: false })
+}
+
+/// A positive ID that is the same in every repetition, because the server rejects an idempotency key with another
+/// request. An idempotency key for the grant would not do: its replay may name a lease that has expired.
+fn derive_lease_id(idempotency_key: &str, request: &PutRequest, ttl_s: i64) -> i64 {
+    let digest = Sha256::new_with_prefix(ttl_s.to_be_bytes())
+        .chain_update(request.encode_length_delimited_to_vec())
+        .chain_update(idempotency_key)
+        .finalize();
+    let id = i64::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes"));
+    (id & i64::MAX).max(1)
+}
