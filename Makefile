@@ -15,7 +15,7 @@
 #   OBJECTS=50000        `kubernetes`: number of custom resources
 #   MINUTES=5            `corruption`: duration; SEED sets the first seed, JEPSEN='--damage block' the kind
 #   PODS=900             `kubernetes`: size of the deployment
-#   BASELINE=v0.1.0      `semver`: the commit to compare with; default: the last tag, else a fixed commit
+#   BASELINE=v0.1.0      `semver`, `upgrade-test`: the earlier commit; default: the last tag, else a fixed commit
 #   PGO=0                `dist`: a slower server, without profile-guided optimization and its second build
 #   BIN=                 `image`, `helm-test`: take the programs from this folder, and build none
 #   IMAGE=holdfast:0.1.0 `image`: its name
@@ -26,6 +26,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help deps test-deps demo test test-long check fix sim sim-build mutants jepsen failover differential bench
+.PHONY: release fixture upgrade-test
 .PHONY: demo-migrate migrations fuzz pgo dist install-test image helm-test console console-test docs site
 .PHONY: peers clientv3 kubernetes corruption model demo-restore demo-region archive regions examples semver reference
 
@@ -174,6 +175,21 @@ pgo: deps ## build a faster server with profile-guided optimization, into target
 
 dist: deps ## build static binaries, a tarball and a Debian package into target/dist
 	deploy/dist.sh
+
+release: deps ## build all files of a release into target/artifacts; it names the programs that it needs
+	deploy/release.sh
+
+fixture: test-deps ## save a data directory and archives of this version, which later versions must open
+	cargo test --workspace --test process save_fixture -- --ignored
+
+# In a target folder of its own, because its programs have the same names.
+upgrade-test: test-deps ## upgrade from the build of BASELINE under load, go back, and upgrade again
+	rm -rf target/baseline/source && mkdir -p target/baseline/source
+	git archive $(or $(BASELINE),$$(git describe --tags --abbrev=0 2>/dev/null || echo 77c8971)) | \
+	    tar -xm -C target/baseline/source
+	cd target/baseline/source && CARGO_TARGET_DIR=.. cargo build --locked --bin holdfast
+	HOLDFAST_OLD_BIN=$(CURDIR)/target/baseline/debug/holdfast \
+	    cargo test --workspace --test process earlier_build -- --ignored --nocapture
 
 install-test: ## follow docs/start/install.md with the package of `dist`, on three containers; needs root
 	deploy/compat/install.sh

@@ -46,7 +46,7 @@ build holdfast-ctl holdfastctl
 
 rm -f "$dist"/*.{deb,tar.gz} "$dist/SHA256SUMS"
 cargo deb --quiet --package holdfast-node --no-build --no-strip --output "$dist/"
-cp -r README.md CHANGELOG.md LICENSE docs "$files"
+cp -r README.md CHANGELOG.md SECURITY.md LICENSE docs "$files"
 cp deploy/{systemd/holdfast.service,config/holdfast.yaml} "$files"
 name=holdfast-$(cargo pkgid --package holdfast-node | sed 's/.*@//')-linux-$(uname -m)
 tar --create --gzip --owner=0 --group=0 --file "$dist/$name.tar.gz" --directory "$dist" --transform "s/^files/$name/" files

@@ -18,6 +18,7 @@ mod repair;
 mod roles;
 mod tools;
 mod upgrade;
+mod versions;
 
 use std::net::TcpListener;
 

@@ -1,0 +1,33 @@
+name: Nightly
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+permissions:
+  contents: read
+jobs:
+  test:
+    name: ${{ matrix.name }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { name: long, run: make test-long }
+          # A failure prints the command that repeats its seed.
+          - { name: seeds, run: 'make sim TEST=campaigns SEED="$(date +%s)" SEEDS=300' }
+          - { name: region-seeds, run: 'make sim TEST=region_faults SEED="$(date +%s)" SEEDS=100' }
+          - { name: migration-seeds, run: 'make sim TEST=migration_faults SEED="$(date +%s)" SEEDS=100' }
+          - { name: fuzz, run: make fuzz MINUTES=20 }
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - run: ${{ matrix.run }}
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.name }}
+          path: |
+            target/test
+            target/fuzz/findings

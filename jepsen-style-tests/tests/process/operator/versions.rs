@@ -1,0 +1,110 @@
+//! What earlier versions have written still opens, and their members work beside those of this one.
+//!
+//! `tests/fixtures/<version>.tar.gz` has a killed member's `data` and its `archive`, in `plain` and in `encrypted`. The
+//! fixture of a released version never changes.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use holdfast_jepsen::testbed::process::{Load, ProcessCluster, ProcessClusterSpec, holdfast_bin};
+
+use crate::archive::fixture::{archived, ctl, expect, run_words, started};
+
+const KINDS: [&str; 2] = ["plain", "encrypted"];
+
+fn fixtures() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures")
+}
+
+/// The flags of the archive, for `serve` and for `restore`.
+fn key_flag(dir: &Path) -> Option<String> {
+    dir.ends_with("encrypted").then(|| format!("--archive-key-file={}/key", dir.display()))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "writes the fixture of this version: make fixture"]
+async fn save_fixture() {
+    let folder = tempfile::tempdir().unwrap();
+    for dir in KINDS.map(|kind| folder.path().join(kind)) {
+        std::fs::create_dir_all(dir.join("archive")).unwrap();
+        let mut spec = ProcessClusterSpec::holdfast(1).flag("--archive-url", dir.join("archive").display());
+        if key_flag(&dir).is_some() {
+            std::fs::write(dir.join("key"), "0123456789abcdef".repeat(4)).unwrap();
+            spec = spec.flag("--archive-key-file", dir.join("key").display());
+        }
+        let mut cluster = started(&spec.flag("--bcrypt-cost", 4)).await;
+        cluster.client().lease_grant_with_id(0x7a, 100_000).await.unwrap();
+        let before_base = ["put key first", "put gone 1", "del gone", "put leased 1 --lease 7a", "backup now"];
+        let after = ["put key second", "limits set --prefix app/ --keys 7", "user add root:secret"];
+        before_base.into_iter().chain(after).for_each(|words| expect(&ctl(&cluster, words), 0, &[]));
+        archived(&cluster).await;
+        expect(&ctl(&cluster, "put key not-archived"), 0, &[]);
+        cluster.kill9(0);
+        std::fs::rename(cluster.data_dir(0), dir.join("data")).unwrap();
+    }
+    let file = fixtures().join(format!("{}.tar.gz", env!("CARGO_PKG_VERSION")));
+    // Logs name the machine.
+    let flags = "--create --gzip --owner=0 --group=0 --exclude=LOG* --exclude=events*";
+    let words =
+        format!("{flags} --file {} --directory {} {}", file.display(), folder.path().display(), KINDS.join(" "));
+    expect(&run_words(Path::new("tar"), &words), 0, &[]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_directories_and_archives_of_all_versions_open() {
+    let files: Vec<PathBuf> = std::fs::read_dir(fixtures()).unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert!(!files.is_empty());
+    for (file, kind) in files.iter().flat_map(|file| KINDS.map(|kind| (file, kind))) {
+        let folder = tempfile::tempdir().unwrap();
+        let words = format!("--extract --file {} --directory {} {kind}", file.display(), folder.path().display());
+        expect(&run_words(Path::new("tar"), &words), 0, &[]);
+        let dir = folder.path().join(kind);
+        let (mut killed, mut restored) =
+            [(); 2].map(|()| ProcessCluster::prepare(&ProcessClusterSpec::holdfast(1))).into();
+        killed.set_data_dir(0, dir.join("data"));
+        let (from, to) = (dir.join("archive"), restored.folder().display());
+        let restore = format!("restore --from {} --to revision 6 --keep-revisions --data-dir {to}", from.display());
+        let restore = [restore, format!("--members n1={}", restored.peer_url(0))].into_iter().chain(key_flag(&dir));
+        expect(&run_words(&holdfast_bin(), &restore.collect::<Vec<_>>().join(" ")), 0, &[]);
+        for (cluster, value) in [(&mut killed, "not-archived"), (&mut restored, "second")] {
+            cluster.restart(0).await;
+            expect(&ctl(cluster, "get key"), 0, &[value]);
+            expect(&ctl(cluster, "get gone --rev 3"), 0, &["gone\n1"]);
+            expect(&ctl(cluster, "history key"), 0, &["+first", "127.0.0.1:"]);
+            expect(&ctl(cluster, "lease timetolive 7a --keys"), 0, &["leased"]);
+            expect(&ctl(cluster, "put key new"), 0, &[]);
+        }
+        expect(&ctl(&killed, "limits list"), 0, &["app/"]);
+        expect(&ctl(&killed, "user list"), 0, &["root"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs HOLDFAST_OLD_BIN: make upgrade-test"]
+async fn cluster_of_an_earlier_build_upgrades_under_load_and_goes_back() {
+    let old = PathBuf::from(std::env::var_os("HOLDFAST_OLD_BIN").expect("HOLDFAST_OLD_BIN"));
+    let folder = tempfile::tempdir().unwrap();
+    let link = folder.path().join("holdfast");
+    std::os::unix::fs::symlink(&old, &link).unwrap();
+    // With snapshots, which members of both builds send to one another.
+    let spec = ProcessClusterSpec::holdfast(3).program(link.clone()).flag("--snapshot-count", 100);
+    let mut cluster = ProcessCluster::start(&spec.flag("--snapshot-catchup-entries", 10)).await;
+    let load = Load::start(&cluster, "load/", 2, 100);
+    for (round, program) in [holdfast_bin(), old, holdfast_bin()].into_iter().enumerate() {
+        std::fs::remove_file(&link).and_then(|()| std::os::unix::fs::symlink(program, &link)).unwrap();
+        for node in 0..3 {
+            cluster.terminate(node).await;
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            cluster.restart(node).await;
+            cluster.wait_caught_up(node).await;
+            // So each build leads members of the other one.
+            cluster.move_leader(node).await;
+            expect(&ctl(&cluster, &format!("put round/{round}/{node} value --ttl 1h")), 0, &[]);
+        }
+    }
+    expect(&ctl(&cluster, "upgrade finish"), 0, &["feature level"]);
+    let found = load.stop().await.check(&cluster.client(), "load/").await;
+    println!("{} writes failed, and {} have an unknown outcome", found.failed, found.unknown);
+    assert_eq!((found.failed, found.unknown), (0, 0));
+    expect(&ctl(&cluster, "scrub run"), 0, &[]);
+}
