@@ -27,7 +27,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .PHONY: help deps test-deps demo test test-long check fix sim sim-build mutants jepsen failover differential bench
 .PHONY: release fixture upgrade-test
-.PHONY: demo-migrate migrations fuzz pgo dist install-test image helm-test console console-test docs site
+.PHONY: demo-migrate migrations robustness fuzz pgo dist install-test image helm-test console console-test docs site
 .PHONY: peers clientv3 kubernetes corruption model demo-restore demo-region archive regions examples semver reference
 
 PROFILE ?= dev
@@ -158,6 +158,10 @@ regions: deps ## switch between two clusters under load, ROUNDS=50 times; needs 
 migrations: test-deps ## move from etcd 3.4 to 3.7 under load and kills, ROUNDS=30 times; TEST=measure times it; needs Go
 	cargo build --profile $(PROFILE) $(programs)
 	BIN=$(bins) deploy/compat/migrations.sh
+
+robustness: deps ## run etcd's robustness traffic and validator under faults, ROUNDS=5 times in each scenario; needs Go
+	cargo build --profile $(PROFILE) $(programs)
+	BIN=$(bins) deploy/compat/robustness.sh
 
 peers: ## build the newest etcd into target/peers, for comparisons; skipped without Go
 	@deploy/compat/peers.sh

@@ -12,6 +12,8 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+
+	. "holdfast/compat/etcd/harness"
 )
 
 // client is etcd's Go client, which can move to another cluster with its open watches and sessions.
@@ -26,13 +28,13 @@ type client struct {
 func connect(endpoints []string, certificate *tls.Config, user string) *client {
 	c := &client{}
 	// gRPC's own backoff would keep a restarted member out of much of a round.
-	reconnect := backoff.Config{BaseDelay: pollInterval, Multiplier: 2, MaxDelay: time.Second}
+	reconnect := backoff.Config{BaseDelay: PollInterval, Multiplier: 2, MaxDelay: time.Second}
 	options := []grpc.DialOption{
 		grpc.WithContextDialer(c.dial),
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: requestTimeout}),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: RequestTimeout}),
 	}
 	// A session also ends if its first renewal takes longer than the dial timeout.
-	c.Client = retry("a connection", func(context.Context) (*clientv3.Client, error) {
+	c.Client = Retry("a connection", func(context.Context) (*clientv3.Client, error) {
 		return clientv3.New(clientv3.Config{Endpoints: endpoints, TLS: certificate, Username: user, Password: user,
 			DialTimeout: sessionTTL * time.Second, DialOptions: options, Logger: zap.NewNop()})
 	})
@@ -50,10 +52,10 @@ func (c *client) dial(ctx context.Context, address string) (net.Conn, error) {
 }
 
 // moveTo also closes the connections, because open streams would stay on them.
-func (c *client) moveTo(target *cluster) {
+func (c *client) moveTo(target *Cluster) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	c.SetEndpoints(target.endpoints...)
+	c.SetEndpoints(target.Endpoints...)
 	for _, connection := range c.connections {
 		connection.Close()
 	}

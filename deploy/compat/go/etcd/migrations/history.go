@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/anishathalye/porcupine"
+
+	. "holdfast/compat/etcd/harness"
 )
 
 const (
@@ -153,7 +155,7 @@ func (h *history) checkOperations(events []event) error {
 		Init: func() any { return store{} },
 		Step: func(state, op, _ any) (bool, any) { return state.(store).apply(op.(operation)) },
 	}
-	switch porcupine.CheckOperationsTimeout(model, answered, stepTimeout) {
+	switch porcupine.CheckOperationsTimeout(model, answered, StepTimeout) {
 	case porcupine.Ok:
 		return nil
 	case porcupine.Illegal:

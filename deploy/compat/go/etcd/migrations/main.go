@@ -14,13 +14,6 @@ import (
 	"time"
 )
 
-const (
-	requestTimeout = 3 * time.Second
-	// Generous, because the machine may be busy.
-	stepTimeout  = 2 * time.Minute
-	pollInterval = 100 * time.Millisecond
-)
-
 var (
 	etcdProgram = flag.String("etcd", "etcd", "the source's program")
 	binFolder   = flag.String("bin", "target/debug", "folder with holdfast and holdfastctl")
@@ -28,29 +21,6 @@ var (
 	megabytes   = flag.Int("megabytes", 0, "measure with so many values")
 	valueBytes  = flag.Int("value-bytes", 1024, "size of each value")
 )
-
-var programStart = time.Now()
-
-func now() time.Duration { return time.Since(programStart) }
-
-// request calls a function with the timeout of one request.
-func request[T any](call func(context.Context) (T, error)) (T, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
-	defer cancel()
-	return call(ctx)
-}
-
-// retry repeats a request until it succeeds. It ends the program after stepTimeout.
-func retry[T any](goal string, call func(context.Context) (T, error)) T {
-	for deadline := now() + stepTimeout; ; time.Sleep(pollInterval) {
-		value, err := request(call)
-		if err == nil {
-			return value
-		} else if now() > deadline {
-			log.Fatalf("timeout: %s: %v", goal, err)
-		}
-	}
-}
 
 // loops are goroutines that repeat a step until they are stopped.
 type loops struct {

@@ -29,12 +29,12 @@ type latencies struct {
 }
 
 func (l *latencies) time(call func(context.Context) (any, error)) {
-	start, failures := now(), -1
-	retry("a request", func(ctx context.Context) (any, error) {
+	start, failures := Now(), -1
+	Retry("a request", func(ctx context.Context) (any, error) {
 		failures++
 		return call(ctx)
 	})
-	latency := now() - start
+	latency := Now() - start
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
 	l.all, l.failures = append(l.all, latency), l.failures+failures
@@ -47,7 +47,7 @@ func (l *latencies) String() string {
 }
 
 // probe prints the latencies of clients that put and get while an action runs.
-func (m *migration) probe(title string, target *cluster, action func()) {
+func (m *migration) probe(title string, target *Cluster, action func()) {
 	var puts, gets latencies
 	probes, value := newLoops(), strings.Repeat("v", 256)
 	for number := range probeClients {
@@ -69,8 +69,8 @@ func measure() {
 	m := newMigration(measureTimeout)
 	leases := make([]clientv3.LeaseID, *megabytes*leasesPerMegabyte)
 	inParallel(len(leases), 64, func(number int) {
-		leases[number] = retry("a lease", func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
-			return m.etcd.root.Grant(ctx, 24*60*60)
+		leases[number] = Retry("a lease", func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
+			return m.etcd.Root.Grant(ctx, 24*60*60)
 		}).ID
 	})
 	m.fill(*megabytes, leases)
@@ -84,10 +84,10 @@ func measure() {
 	m.probe("etcd, before", m.etcd, wait)
 	var copying time.Duration
 	m.probe("etcd, during the copy", m.etcd, func() {
-		start := now()
+		start := Now()
 		m.start(true)
 		m.awaitPhase("following")
-		copying = now() - start
+		copying = Now() - start
 	})
 	m.probe("etcd, during a comparison", m.etcd, func() {
 		m.await(time.Second, func(status migrationStatus) bool { return status.Comparison != nil })

@@ -27,7 +27,7 @@ const appPrefix = "app/"
 
 // migration is the two clusters, and the operator who moves from one to the other.
 type migration struct {
-	etcd, holdfast *cluster
+	etcd, holdfast *Cluster
 	ca             *Authority
 	root, app      *tls.Config
 	// Names no user, so its client needs a password.
@@ -41,44 +41,44 @@ func newMigration(timeout time.Duration, flags ...string) *migration {
 	ca := NewAuthority(*folder)
 	m := &migration{ca: ca, root: ca.Client("root"), app: ca.Client("app"), anonymous: ca.Client("anonymous")}
 	m.timeout, flags = timeout, append(flags, ca.ServerFlags()...)
-	m.etcd = startCluster("etcd", func(int) []string {
+	m.etcd = NewCluster(*folder, "etcd", "https").Start(func(int) []string {
 		return append([]string{*etcdProgram, "--quota-backend-bytes", fmt.Sprint(8 << 30)}, flags...)
 	})
-	m.holdfast = startCluster("holdfast", func(number int) []string {
+	m.holdfast = NewCluster(*folder, "holdfast", "https").Start(func(number int) []string {
 		program := filepath.Join(*binFolder, "holdfast")
 		return append([]string{program, "serve", "--zone", fmt.Sprint("z", number)}, flags...)
 	})
-	for _, c := range []*cluster{m.etcd, m.holdfast} {
-		c.root = connect(c.endpoints, m.root, "").Client
-		c.leader()
+	for _, c := range []*Cluster{m.etcd, m.holdfast} {
+		c.Root = connect(c.Endpoints, m.root, "").Client
+		c.Leader()
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), stepTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), StepTimeout)
 	defer cancel()
 	for _, name := range []string{"root", "app"} {
-		Must(m.etcd.root.RoleAdd(ctx, name))
+		Must(m.etcd.Root.RoleAdd(ctx, name))
 		m.addUser(name, name)
 	}
 	end, readWrite := clientv3.GetPrefixRangeEnd(appPrefix), clientv3.PermissionType(clientv3.PermReadWrite)
-	Must(m.etcd.root.RoleGrantPermission(ctx, "app", appPrefix, end, readWrite))
-	Must(m.etcd.root.AuthEnable(ctx))
+	Must(m.etcd.Root.RoleGrantPermission(ctx, "app", appPrefix, end, readWrite))
+	Must(m.etcd.Root.AuthEnable(ctx))
 	return m
 }
 
 func (m *migration) addUser(name, role string) {
-	retry("a new user", func(ctx context.Context) (any, error) {
-		if _, err := m.etcd.root.UserAdd(ctx, name, name); err != nil && !errors.Is(err, rpctypes.ErrUserAlreadyExist) {
+	Retry("a new user", func(ctx context.Context) (any, error) {
+		if _, err := m.etcd.Root.UserAdd(ctx, name, name); err != nil && !errors.Is(err, rpctypes.ErrUserAlreadyExist) {
 			return nil, err
 		}
-		return m.etcd.root.UserGrantRole(ctx, name, role)
+		return m.etcd.Root.UserGrantRole(ctx, name, role)
 	})
 }
 
 // connectApp returns a client of the user "app": with a password for even numbers, or else with its certificate.
-func (m *migration) connectApp(target *cluster, number int) *client {
+func (m *migration) connectApp(target *Cluster, number int) *client {
 	if number%2 == 0 {
-		return connect(target.endpoints, m.anonymous, "app")
+		return connect(target.Endpoints, m.anonymous, "app")
 	}
-	return connect(target.endpoints, m.app, "")
+	return connect(target.Endpoints, m.app, "")
 }
 
 // inParallel calls a function with each number below count.
@@ -108,7 +108,7 @@ func (m *migration) fill(megabytes int, leases []clientv3.LeaseID) {
 			key := fmt.Sprintf("data/%09d", number)
 			puts = append(puts, clientv3.OpPut(key, string(value), clientv3.WithLease(lease)))
 		}
-		retry("a write", func(ctx context.Context) (any, error) { return m.etcd.root.Txn(ctx).Then(puts...).Commit() })
+		Retry("a write", func(ctx context.Context) (any, error) { return m.etcd.Root.Txn(ctx).Then(puts...).Commit() })
 	})
 }
 
@@ -117,7 +117,7 @@ func (m *migration) migrate(args ...string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), m.timeout)
 	defer cancel()
 	command := exec.CommandContext(ctx, filepath.Join(*binFolder, "holdfastctl"), slices.Concat([]string{
-		"--endpoints", strings.Join(m.holdfast.endpoints, ","), "--cacert", m.ca.Path("authority.pem"),
+		"--endpoints", strings.Join(m.holdfast.Endpoints, ","), "--cacert", m.ca.Path("authority.pem"),
 		"--cert", m.ca.Path("root.pem"), "--key", m.ca.Path("root.key"), "migrate"}, args)...)
 	command.Stderr = os.Stderr
 	output, err := command.Output()
@@ -135,8 +135,8 @@ func (m *migration) start(hasPassword bool, flags ...string) {
 	if hasPassword {
 		certificate, flags = "anonymous", append(flags, "--from-user", "root:root")
 	}
-	retry("the start", func(context.Context) ([]byte, error) {
-		return m.migrate(append([]string{"start", "--no-wait", "--from", strings.Join(m.etcd.endpoints, ","),
+	Retry("the start", func(context.Context) ([]byte, error) {
+		return m.migrate(append([]string{"start", "--no-wait", "--from", strings.Join(m.etcd.Endpoints, ","),
 			"--from-cacert", m.ca.Path("authority.pem"), "--from-cert", m.ca.Path(certificate + ".pem"),
 			"--from-key", m.ca.Path(certificate + ".key")}, flags...)...)
 	})
@@ -149,20 +149,20 @@ type migrationStatus struct {
 
 // await returns the first status that is accepted. It ends the program if the migration has failed.
 func (m *migration) await(interval time.Duration, accept func(migrationStatus) bool) migrationStatus {
-	for deadline := now() + m.timeout; ; time.Sleep(interval) {
+	for deadline := Now() + m.timeout; ; time.Sleep(interval) {
 		var status migrationStatus
 		// Its exit code also reports problems that pass.
 		output, _ := m.migrate("status", "-w", "json")
 		if json.Unmarshal(output, &status) == nil && status.Phase != "failed" && accept(status) {
 			return status
-		} else if status.Phase == "failed" || now() > deadline {
+		} else if status.Phase == "failed" || Now() > deadline {
 			log.Fatalf("the migration does not advance: %s", output)
 		}
 	}
 }
 
 func (m *migration) awaitPhase(phases ...string) string {
-	phase := m.await(2*pollInterval, func(s migrationStatus) bool { return slices.Contains(phases, s.Phase) }).Phase
+	phase := m.await(2*PollInterval, func(s migrationStatus) bool { return slices.Contains(phases, s.Phase) }).Phase
 	log.Println("phase", phase)
 	return phase
 }

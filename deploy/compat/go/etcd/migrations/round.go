@@ -37,7 +37,7 @@ type round struct {
 func runRound() {
 	time.AfterFunc(roundTimeout, func() { log.Fatalf("timeout: no end after %v", roundTimeout) })
 	// Each new stream of a client logs in, which would take most of the CPU at the default cost.
-	r := &round{migration: newMigration(stepTimeout, "--bcrypt-cost", "4")}
+	r := &round{migration: newMigration(StepTimeout, "--bcrypt-cost", "4")}
 	r.fill(2, nil)
 	r.startClients()
 	r.copy()
@@ -55,18 +55,18 @@ func runRound() {
 	requireTamperingFails(encoded)
 	answered := slices.DeleteFunc(h.Operations, func(op operation) bool { return op.Error != "" })
 	fmt.Printf("ok in %.0f s: %d kills, %d cut-overs, %d operations, %d events, %d locks, %d leases\n",
-		now().Seconds(), r.kills, r.cutovers, len(answered), len(h.Watches[0]), len(h.Holds), len(h.Leases))
+		Now().Seconds(), r.kills, r.cutovers, len(answered), len(h.Watches[0]), len(h.Holds), len(h.Leases))
 }
 
 func get(c *clientv3.Client, prefix string, options ...clientv3.OpOption) *clientv3.GetResponse {
-	return retry("a read of "+prefix, func(ctx context.Context) (*clientv3.GetResponse, error) {
+	return Retry("a read of "+prefix, func(ctx context.Context) (*clientv3.GetResponse, error) {
 		return c.Get(ctx, prefix, append(options, clientv3.WithPrefix())...)
 	})
 }
 
 func (r *round) startClients() {
 	w := &workload{loops: newLoops()}
-	w.history.First = get(r.etcd.root, appPrefix).Header.Revision + 1
+	w.history.First = get(r.etcd.Root, appPrefix).Header.Revision + 1
 	w.history.Watches = make([][]event, movingClients+1)
 	for number := range movingClients {
 		c := r.connectApp(r.etcd, number)
@@ -86,32 +86,32 @@ func (r *round) startClients() {
 	}
 	// Spares the clients' watches, but not Holdfast's: it may have to copy again.
 	w.repeat(3*time.Second, func() {
-		request(func(ctx context.Context) (any, error) { return r.etcd.root.Compact(ctx, w.watchedRevision()) })
+		Request(func(ctx context.Context) (any, error) { return r.etcd.Root.Compact(ctx, w.watchedRevision()) })
 	})
 }
 
 // restart kills members, and starts them again a moment later.
-func (r *round) restart(victims []*member) {
+func (r *round) restart(victims []*Member) {
 	for _, m := range victims {
-		m.kill()
+		m.Kill()
 		r.kills++
 	}
 	time.Sleep(rand.N(1500 * time.Millisecond))
 	for _, m := range victims {
-		m.start()
+		m.Start()
 	}
 }
 
 // sides returns both clusters in a random order.
-func (r *round) sides() []*cluster {
-	return [][]*cluster{{r.etcd, r.holdfast}, {r.holdfast, r.etcd}}[rand.IntN(2)]
+func (r *round) sides() []*Cluster {
+	return [][]*Cluster{{r.etcd, r.holdfast}, {r.holdfast, r.etcd}}[rand.IntN(2)]
 }
 
 func (r *round) copy() {
 	// At this rate the copy takes about three seconds, and the kills hit the download or the import.
 	r.start(rand.IntN(2) == 0, "--rate", "1MiB")
 	for _, side := range r.sides() {
-		victims := side.victims()
+		victims := side.Victims()
 		time.Sleep(rand.N(3 * time.Second))
 		r.restart(victims)
 	}
@@ -123,12 +123,12 @@ func (r *round) follow() {
 	for number, c := range r.clients[:movingClients] {
 		log.Println("moving client", number)
 		c.moveTo(r.holdfast)
-		victims := sides[number%2].victims()
+		victims := sides[number%2].Victims()
 		time.Sleep(rand.N(time.Second))
 		r.restart(victims)
 	}
 	r.addUser("newcomer", "app")
-	retry("the rejection of a write without permission", func(ctx context.Context) (any, error) {
+	Retry("the rejection of a write without permission", func(ctx context.Context) (any, error) {
 		_, err := r.clients[0].Put(ctx, "forbidden", "")
 		return nil, requireError(err, rpctypes.ErrPermissionDenied)
 	})
@@ -145,14 +145,14 @@ func requireError(err, expected error) error {
 }
 
 func (r *round) cutOver() {
-	for deadline := now() + 2*stepTimeout; r.awaitPhase("following", "moved") != "moved"; r.cutovers++ {
-		if now() > deadline {
+	for deadline := Now() + 2*StepTimeout; r.awaitPhase("following", "moved") != "moved"; r.cutovers++ {
+		if Now() > deadline {
 			log.Fatalf("timeout: %d cut-overs were undone", r.cutovers)
 		}
-		var victims []*member
+		var victims []*Member
 		if r.cutovers < disturbedCutovers {
 			for _, side := range r.sides()[:1+rand.IntN(2)] {
-				victims = append(victims, side.victims()...)
+				victims = append(victims, side.Victims()...)
 			}
 		}
 		command, end := context.WithCancel(context.Background())
@@ -171,7 +171,7 @@ func (r *round) cutOver() {
 // awaitFence returns when etcd has an alarm, or the command has ended.
 func (r *round) awaitFence(command context.Context) {
 	for ; command.Err() == nil; time.Sleep(5 * time.Millisecond) {
-		if list, err := r.etcd.root.AlarmList(command); err == nil && len(list.Alarms) > 0 {
+		if list, err := r.etcd.Root.AlarmList(command); err == nil && len(list.Alarms) > 0 {
 			log.Println("etcd is fenced")
 			return
 		}
@@ -180,18 +180,18 @@ func (r *round) awaitFence(command context.Context) {
 
 // checkSource requires that etcd rejects writes, also after kills, and that Holdfast has its last state.
 func (r *round) checkSource() {
-	r.restart(slices.Concat(r.etcd.victims(), r.holdfast.victims()))
-	for _, endpoint := range r.etcd.endpoints {
+	r.restart(slices.Concat(r.etcd.Victims(), r.holdfast.Victims()))
+	for _, endpoint := range r.etcd.Endpoints {
 		c := connect([]string{endpoint}, r.app, "")
-		retry("the rejection of a write at etcd", func(ctx context.Context) (any, error) {
+		Retry("the rejection of a write at etcd", func(ctx context.Context) (any, error) {
 			_, err := c.Put(ctx, appPrefix+"fenced", "")
 			return nil, requireError(err, rpctypes.ErrCorrupt)
 		})
 		c.Close()
 	}
-	source := get(r.etcd.root, "")
+	source := get(r.etcd.Root, "")
 	r.work.record(func(h *history) { h.Cutover = source.Header.Revision })
-	moved := get(r.holdfast.root, "", clientv3.WithRev(source.Header.Revision))
+	moved := get(r.holdfast.Root, "", clientv3.WithRev(source.Header.Revision))
 	isEqual := func(a, b *mvccpb.KeyValue) bool { return a.String() == b.String() }
 	if !slices.EqualFunc(source.Kvs, moved.Kvs, isEqual) {
 		log.Fatalf("the clusters differ at revision %d", source.Header.Revision)
@@ -200,7 +200,7 @@ func (r *round) checkSource() {
 
 func (r *round) endClients() {
 	// A lease that the late client renews at etcd must outlast its TTL at Holdfast.
-	r.holdfast.leader()
+	r.holdfast.Leader()
 	time.Sleep(leaseTTL + time.Second)
 	log.Println("moving the late client")
 	r.clients[movingClients].moveTo(r.holdfast)
@@ -209,24 +209,24 @@ func (r *round) endClients() {
 	}
 	r.work.stop()
 
-	newcomer := connect(r.holdfast.endpoints, r.anonymous, "newcomer")
-	retry("the expiry of leases without renewals", func(context.Context) (any, error) {
+	newcomer := connect(r.holdfast.Endpoints, r.anonymous, "newcomer")
+	Retry("the expiry of leases without renewals", func(context.Context) (any, error) {
 		if kvs := get(newcomer.Client, leasedPrefix).Kvs; len(kvs) > 0 {
 			return nil, fmt.Errorf("%s is left", kvs[0].Key)
 		}
 		return nil, nil
 	})
-	retry("the last write", func(ctx context.Context) (any, error) { return newcomer.Put(ctx, lastKey, "") })
+	Retry("the last write", func(ctx context.Context) (any, error) { return newcomer.Put(ctx, lastKey, "") })
 	log.Println("waiting for the watches")
 	r.work.watching.Wait()
-	if revision := get(r.etcd.root, appPrefix).Header.Revision; revision != r.work.history.Cutover {
+	if revision := get(r.etcd.Root, appPrefix).Header.Revision; revision != r.work.history.Cutover {
 		log.Fatalf("etcd has written after the cut-over: revision %d, was %d", revision, r.work.history.Cutover)
 	}
 }
 
 // awaitProgress waits until a client has written several times after the cut-over.
 func (r *round) awaitProgress(client int) {
-	retry(fmt.Sprint("writes of client ", client), func(context.Context) (_ any, err error) {
+	Retry(fmt.Sprint("writes of client ", client), func(context.Context) (_ any, err error) {
 		writes := 0
 		r.work.record(func(h *history) {
 			for _, op := range h.Operations {

@@ -107,11 +107,11 @@ func isTransient(err error) bool {
 func (w *workload) useRegisters(c *client, number int, kinds ...string) {
 	var known [registerCount]register
 	w.repeat(operationInterval, func() {
-		op := operation{Client: number, Kind: kinds[rand.IntN(len(kinds))], Key: rand.IntN(registerCount), Call: now()}
+		op := operation{Client: number, Kind: kinds[rand.IntN(len(kinds))], Key: rand.IntN(registerCount), Call: Now()}
 		op.Value, op.Expected = fmt.Sprintf("%d/%d", number, op.Call), known[op.Key].ModRevision
 		op.IsAtHoldfast, op.Seen = c.hasMoved.Load(), map[int]register{}
-		_, err := request(func(ctx context.Context) (any, error) { return nil, execute(ctx, c, &op) })
-		op.Return = now()
+		_, err := Request(func(ctx context.Context) (any, error) { return nil, execute(ctx, c, &op) })
+		op.Return = Now()
 		if err != nil {
 			op.Error, op.IsFenced = err.Error(), errors.Is(err, rpctypes.ErrCorrupt)
 			if op.IsAtHoldfast && !isTransient(err) {
@@ -144,7 +144,7 @@ func (w *workload) watch(c *client, number int) {
 			log.Fatalf("client %d: the watch has ended: %v", number, err)
 		}
 		for _, e := range response.Events {
-			received := event{change{string(e.Kv.Key), e.Type == mvccpb.DELETE, e.Kv.Lease, toRegister(e.Kv)}, now()}
+			received := event{change{string(e.Kv.Key), e.Type == mvccpb.DELETE, e.Kv.Lease, toRegister(e.Kv)}, Now()}
 			w.record(func(h *history) { h.Watches[number] = append(h.Watches[number], received) })
 			if next = e.Kv.ModRevision + 1; received.Key == lastKey {
 				return
@@ -169,31 +169,31 @@ func (w *workload) watchedRevision() int64 {
 
 // useLeases puts a key with a new lease, renews it for a lifetime, and then revokes it or lets it expire.
 func (w *workload) useLeases(c *client, lifetime func() time.Duration) {
-	w.repeat(pollInterval, func() {
-		l := lease{Renewed: now(), Revoked: never, Missed: never}
-		grant, err := request(func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
+	w.repeat(PollInterval, func() {
+		l := lease{Renewed: Now(), Revoked: never, Missed: never}
+		grant, err := Request(func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
 			return c.Grant(ctx, int64(leaseTTL.Seconds()))
 		})
 		if err != nil {
 			return
 		}
-		l.Key, l.Granted = fmt.Sprintf("%s%x", leasedPrefix, grant.ID), now()
-		_, err = request(func(ctx context.Context) (any, error) {
+		l.Key, l.Granted = fmt.Sprintf("%s%x", leasedPrefix, grant.ID), Now()
+		_, err = Request(func(ctx context.Context) (any, error) {
 			return c.Put(ctx, l.Key, "", clientv3.WithLease(grant.ID))
 		})
-		end := now() + lifetime()
-		for !errors.Is(err, rpctypes.ErrLeaseNotFound) && now() < end && w.sleep(renewalInterval) {
-			call := now()
-			_, err = request(func(ctx context.Context) (any, error) { return c.KeepAliveOnce(ctx, grant.ID) })
+		end := Now() + lifetime()
+		for !errors.Is(err, rpctypes.ErrLeaseNotFound) && Now() < end && w.sleep(renewalInterval) {
+			call := Now()
+			_, err = Request(func(ctx context.Context) (any, error) { return c.KeepAliveOnce(ctx, grant.ID) })
 			if err == nil {
 				l.Renewed = call
 			}
 		}
 		if errors.Is(err, rpctypes.ErrLeaseNotFound) {
-			l.Missed = now()
+			l.Missed = Now()
 		} else if rand.IntN(2) == 0 {
-			l.Revoked = now()
-			request(func(ctx context.Context) (any, error) { return c.Revoke(ctx, grant.ID) })
+			l.Revoked = Now()
+			Request(func(ctx context.Context) (any, error) { return c.Revoke(ctx, grant.ID) })
 		}
 		w.record(func(h *history) { h.Leases = append(h.Leases, l) })
 	})
@@ -202,8 +202,8 @@ func (w *workload) useLeases(c *client, lifetime func() time.Duration) {
 // useLock acquires a lock again and again. After an error it takes a new session, because a late deletion would
 // release the key of the old one.
 func (w *workload) useLock(c *client, name string, duration time.Duration) {
-	w.repeat(pollInterval, func() {
-		grant := retry("a session", func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
+	w.repeat(PollInterval, func() {
+		grant := Retry("a session", func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
 			return c.Grant(ctx, sessionTTL)
 		})
 		session := Must(concurrency.NewSession(c.Client, concurrency.WithLease(grant.ID)))
@@ -213,7 +213,7 @@ func (w *workload) useLock(c *client, name string, duration time.Duration) {
 			log.Fatalf("the session %x has ended", grant.ID)
 		}
 		session.Orphan()
-		retry("the end of a session", func(ctx context.Context) (any, error) {
+		Retry("the end of a session", func(ctx context.Context) (any, error) {
 			if _, err := c.Revoke(ctx, grant.ID); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
 				return nil, err
 			}
@@ -228,17 +228,17 @@ func (w *workload) holdLock(c *client, mutex *concurrency.Mutex, name string, du
 	} else if err != nil {
 		return err
 	}
-	held := hold{Lock: name, From: now()}
+	held := hold{Lock: name, From: Now()}
 	w.sleep(duration)
-	owner := retry("the owner of a lock", func(ctx context.Context) (*clientv3.TxnResponse, error) {
+	owner := Retry("the owner of a lock", func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		// A transaction without operations would be a serializable read.
 		return c.Txn(ctx).If(mutex.IsOwner()).Then(clientv3.OpGet(mutex.Key())).Commit()
 	})
 	if !owner.Succeeded {
 		log.Fatalf("%s was deleted while it held the lock, before revision %d", mutex.Key(), owner.Header.Revision)
 	}
-	held.To = now()
+	held.To = Now()
 	w.record(func(h *history) { h.Holds = append(h.Holds, held) })
-	_, err := request(func(ctx context.Context) (any, error) { return nil, mutex.Unlock(ctx) })
+	_, err := Request(func(ctx context.Context) (any, error) { return nil, mutex.Unlock(ctx) })
 	return err
 }
