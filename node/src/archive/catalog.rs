@@ -11,7 +11,7 @@ use super::objects::{BASES, DRILLS, ENDS, EPOCHS, FILES, LOG, PROBES, PRUNED, nu
 use super::{Archive, ArchiveError, Base, ObjectInfo};
 
 /// The newest records of the log's end that are tried, until one is whole.
-const ENDS_READ_MAX: usize = 4;
+pub(super) const ENDS_READ_MAX: usize = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentEntry {
@@ -40,6 +40,7 @@ pub struct Catalog {
     pub(super) prune_records: Vec<ObjectInfo>,
     pub(super) drills: Vec<ObjectInfo>,
     pub(super) probes: Vec<ObjectInfo>,
+    pub(super) epochs: Vec<ObjectInfo>,
     /// The sum of all prune records.
     pub(super) pruned: Pruned,
     objects: u64,
@@ -83,7 +84,9 @@ impl Catalog {
                 catalog.ends.push(object);
             } else if numbers_in::<1>(key, PROBES).is_some() {
                 catalog.probes.push(object);
-            } else if numbers_in::<2>(key, EPOCHS).is_none() {
+            } else if numbers_in::<2>(key, EPOCHS).is_some() {
+                catalog.epochs.push(object);
+            } else {
                 let problem = format!("{key}: not an object of this archive");
                 catalog.unreadable.push((object, problem));
             }

@@ -75,6 +75,11 @@ impl Archive {
         Ok(epoch.filter(|epoch| entry.is_of(epoch) && epoch.origin == origin && is_valid(epoch)))
     }
 
+    /// Also `None` if it is damaged, so that an object that anyone can add to the store hides no mark.
+    pub async fn get_whole_epoch(&self, entry: &EpochEntry, origin: &str) -> Result<Option<Epoch>, ArchiveError> {
+        Ok(split_damage(self.get_epoch(entry, origin).await)?.ok().flatten())
+    }
+
     /// The forced promotion with the highest revision among `listed`, above `jump`.
     pub async fn last_forced(
         &self,
@@ -84,7 +89,7 @@ impl Archive {
     ) -> Result<Option<Epoch>, ArchiveError> {
         listed.sort_by_key(|entry| entry.jump);
         for entry in listed.iter().rev().take_while(|entry| entry.jump > jump) {
-            if let Some(epoch) = self.get_epoch(entry, origin).await? {
+            if let Some(epoch) = self.get_whole_epoch(entry, origin).await? {
                 return Ok(Some(epoch));
             }
         }
@@ -105,7 +110,8 @@ mod tests {
     use holdfast_proto::v1::{Fork, ReplicatedCluster};
 
     use super::*;
-    use crate::archive::{ArchiveStore, MemoryObjectStore};
+    use crate::archive::objects::key_of;
+    use crate::archive::{ArchiveStore, MemoryObjectStore, PutMode};
 
     #[tokio::test]
     async fn foreign_and_crafted_marks_do_not_count_and_hide_none() {
@@ -128,6 +134,8 @@ mod tests {
         for mark in &marks {
             archive.put_epoch(mark).await.unwrap();
         }
+        let junk = archive.path(&key_of(EPOCHS, &[9, 9], &[0; 32]));
+        archive.store().put(&junk, Bytes::from("junk"), PutMode::Create).await.unwrap();
         let last = async |jump| archive.last_forced(archive.list_epochs().await.unwrap(), jump, "own").await.unwrap();
         assert_eq!((last(0).await, last(5).await), (Some(marks[0].clone()), None));
     }

@@ -43,6 +43,8 @@ pub(super) const OBJECT_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// One byte of a block stands for at most this many, so a small object cannot claim much memory.
 const LZ4_RATIO_MAX: usize = 255;
 const MAGIC: &[u8; 8] = b"HFARCH01";
+/// The object may be whole, and the keyring an outdated copy.
+pub(super) const UNKNOWN_DATA_KEY: &str = "its data key is not in the keyring";
 const ENCRYPTED_MAGIC: &[u8; 8] = b"HFARCH02";
 
 /// For an object of several megabytes on a slow link.
@@ -132,11 +134,10 @@ fn split_encrypted(stored: &[u8]) -> Option<(KeyId, &[u8])> {
 fn decode(decoding: &Decoding, path: &str, stored: &[u8]) -> Result<Bytes, &'static str> {
     if let Decoding::Encrypted(key) = decoding {
         let (_, sealed) = split_encrypted(stored).ok_or("not encrypted, in an encrypted archive")?;
-        let packed = key.as_ref().ok_or("its data key is not in the keyring")?.open(path.as_bytes(), sealed);
+        let packed = key.as_ref().ok_or(UNKNOWN_DATA_KEY)?.open(path.as_bytes(), sealed);
         return unpack(&packed.ok_or("authentication failed: changed, or copied from another object")?);
     }
-    let encrypted = split_encrypted(stored).map(|_| "encrypted, in an archive without a keyring");
-    let checked = strip_checksum(stored).ok_or(encrypted.unwrap_or("checksum mismatch"))?;
+    let checked = strip_checksum(stored).ok_or("checksum mismatch")?;
     let content = unpack(checked.strip_prefix(MAGIC).ok_or("unknown format; use the version that wrote it")?)?;
     if !path.ends_with(&hex(&sha256(&content))) {
         return Err("content does not match the digest in the name");

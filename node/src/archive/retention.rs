@@ -16,7 +16,7 @@ use super::base::chunk_key;
 use super::catalog::log_end_in;
 use super::error::split_damage;
 use super::log_reader::fetch;
-use super::objects::{LOG, PRUNED};
+use super::objects::{LOG, PRUNED, UNKNOWN_DATA_KEY};
 use super::segment::is_fork;
 use super::{Archive, ArchiveError, Base, Catalog, ObjectInfo, Progress, Segment, SegmentEntry, Verified};
 
@@ -147,6 +147,9 @@ impl Archive {
         let kept = catalog.bases.iter().collect();
         let mut plan = Plan { catalog, written_before_unix_ms, pruned: catalog.pruned.clone(), kept };
         let mut report = PruneReport { dry_run: is_dry_run, ..PruneReport::default() };
+        if let Some((_, problem)) = catalog.unreadable.iter().find(|(_, problem)| problem.ends_with(UNKNOWN_DATA_KEY)) {
+            return Ok(PruneReport { kept_because: format!("the keyring may be outdated: {problem}"), ..report });
+        }
         let older_problem = match verified.retention_problem() {
             None => self.expire(&mut plan, retention.select(&catalog.base_times(), now), verified, progress).await?,
             Some(_) => None,

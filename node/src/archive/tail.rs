@@ -12,7 +12,7 @@ use holdfast_base::rt;
 use holdfast_base::types::LogId;
 use holdfast_proto::archive::Link;
 
-use super::catalog::log_end_in;
+use super::catalog::{ENDS_READ_MAX, log_end_in};
 use super::error::split_damage;
 use super::objects::{ENDS, LOG};
 use super::segment::is_fork;
@@ -182,9 +182,16 @@ impl LogTail {
         let from = (self.end.index, self.end.unix_ms).max((index, 0));
         let from = if from == (index, 0) && !is_future(unix_ms) { (index, unix_ms) } else { from };
         let ends = self.archive.list_from(ENDS, &[from.0, from.1]).await?;
-        let ends = ends.iter().filter_map(|object| log_end_in(&object.key)).filter(|[_, unix_ms]| !is_future(*unix_ms));
-        if let Some([index, unix_ms]) = ends.max() {
-            (self.end.index, self.end.unix_ms) = (index, unix_ms);
+        let ends = ends.iter().filter_map(|object| Some((log_end_in(&object.key)?, &object.key)));
+        let mut ends: Vec<_> = ends.filter(|([_, unix_ms], _)| !is_future(*unix_ms)).collect();
+        ends.sort_unstable();
+        // Only its content proves that the cluster has written a name.
+        for ([index, unix_ms], key) in ends.into_iter().rev().take(ENDS_READ_MAX) {
+            let is_known = (index, unix_ms) == (self.end.index, self.end.unix_ms);
+            if is_known || split_damage(self.archive.get(key, |_| Ok(())).await)?.is_ok() {
+                (self.end.index, self.end.unix_ms) = (index, unix_ms);
+                break;
+            }
         }
         // A reader that keeps up reads the newest segment anyway.
         if self.listed.last_index() > index {

@@ -189,7 +189,7 @@ impl Cluster {
         self.objects.objects.lock().keys().filter(|key| key.contains(dir)).cloned().collect()
     }
 
-    async fn prune(&self, history: Duration) -> holdfast_proto::v1::PruneReport {
+    pub async fn prune(&self, history: Duration) -> holdfast_proto::v1::PruneReport {
         let retention = Retention { history, weeks: 0, months: 0, object_age_min: Duration::ZERO };
         let catalog = self.archive.catalog().await.unwrap();
         self.archive.prune(&catalog, &retention, false, &mut Verified::default(), &Progress::default()).await.unwrap()

@@ -107,8 +107,13 @@ impl Archive {
         self.verify_keyring().await?.into_iter().for_each(|problem| verified.add(problem, false));
         let newest: BTreeSet<String> = catalog.bases.last().into_iter().flat_map(Base::chunks).map(chunk_key).collect();
         // The listing has shown which are missing.
-        let files =
-            catalog.files.values().chain(&catalog.ends).map(|object| (object.key.clone(), object.bytes)).collect();
+        let files = catalog
+            .files
+            .values()
+            .chain(&catalog.ends)
+            .chain(&catalog.epochs)
+            .map(|object| (object.key.clone(), object.bytes))
+            .collect();
         for (key, problem) in self.damaged_objects(files, progress).await? {
             verified.add(problem, newest.contains(&key));
         }

@@ -35,12 +35,13 @@ pub fn run(matches: &ArgMatches) -> u8 {
             return EXIT_START_FAILED;
         }
     };
-    let AuditChain { files, lines, head, has_expected, break_count, mut breaks } = chain;
+    let AuditChain { files, lines, start, head, has_expected, break_count, mut breaks } = chain;
     if expected.is_some() && !has_expected {
         breaks.push("expected hash not found: the log was rewritten or cut short, or that line has expired".to_owned());
     }
     let (result, code) = if breaks.is_empty() { ("whole", EXIT_OK) } else { ("broken", EXIT_BROKEN) };
     breaks.push(format!("{result}: {lines} lines in {files} files, {break_count} breaks"));
+    breaks.extend((lines > 0).then(|| format!("first line: {}", start.escape_debug())));
     breaks.extend((code == EXIT_OK && lines > 0).then(|| format!("last hash: {head}")));
     Some(print::output(&breaks.join("\n"))).filter(|printed| *printed != EXIT_OK).unwrap_or(code)
 }

@@ -151,7 +151,12 @@ impl Replicator {
         }
         let archive = self.archive_of(cluster)?;
         let mut listed = archive.list_epochs().await?;
-        if listed.iter().all(|entry| entry.jump != mark.jump()) {
+        let same = listed.iter().filter(|entry| entry.jump == mark.jump()).take(MARKED_MAX);
+        if try_join_all(same.map(|entry| archive.get_whole_epoch(entry, &mark.origin)))
+            .await?
+            .iter()
+            .all(Option::is_none)
+        {
             archive.put_epoch(mark).await?;
             // So that of two clusters that do this at once, at least one sees the other.
             listed = archive.list_epochs().await?;
@@ -161,7 +166,7 @@ impl Replicator {
         listed.retain(|entry| entry.jump > 0);
         listed.sort_by_key(|entry| entry.jump);
         let others = newest.iter().chain(listed.iter().rev().take(MARKED_MAX));
-        Ok(try_join_all(others.map(|entry| archive.get_epoch(entry, &mark.origin)))
+        Ok(try_join_all(others.map(|entry| archive.get_whole_epoch(entry, &mark.origin)))
             .await?
             .into_iter()
             .flatten()

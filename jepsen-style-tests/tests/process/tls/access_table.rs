@@ -237,8 +237,8 @@ fn operator_rows(peer_url: &str) -> Vec<Row> {
         "Alarm list" Credentials pb::AlarmRequest {};
         "Alarm disarm" Operator pb::AlarmRequest { action: pb::alarm_request::AlarmAction::Deactivate.into() };
         "Defragment" Operator pb::DefragmentRequest {};
-        "Hash" Operator pb::HashRequest {};
-        "HashKV" Operator pb::HashKvRequest {};
+        "Hash" Root pb::HashRequest {};
+        "HashKV" Root pb::HashKvRequest {};
         "Snapshot" Backup pb::SnapshotRequest {};
         "MoveLeader" Operator pb::MoveLeaderRequest { target_id: 1 };
         "Downgrade" Root pb::DowngradeRequest {};

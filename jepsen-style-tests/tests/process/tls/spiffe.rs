@@ -32,7 +32,7 @@ async fn only_uri_of_a_certificate_names_its_user() {
     as_admin.put("key", "value").await.expect("the URI is enough");
 
     let other = "spiffe://example.org/other";
-    for uris in [&[][..], &[ADMIN, other], &[other]] {
+    for uris in [&[][..], &[ADMIN, other], &[other], &["root"]] {
         let tls = Some(fixture.tls_as(&issue(&fixture.authority, "root", &[], uris)));
         let client = Client::connect(cluster.endpoints(), Options { tls, ..Options::default() }).expect("options");
         let rejected = client.get("key").await.expect_err("the common name does not count");

@@ -79,8 +79,11 @@ impl<'l> Link<'l> {
 
 /// Whether a line was written before that time. Times of this format sort as texts.
 fn is_before(line: &[u8], unix_ms: u64) -> bool {
-    let fields = serde_json::from_slice::<serde_json::Value>(line).unwrap_or_default();
-    fields["ts"].as_str().is_some_and(|ts| *ts < *Rfc3339 { unix_ms }.to_string())
+    time_of(line).is_some_and(|time| time < Rfc3339 { unix_ms }.to_string())
+}
+
+fn time_of(line: &[u8]) -> Option<String> {
+    Some(serde_json::from_slice::<serde_json::Value>(line).ok()?["ts"].as_str()?.to_owned())
 }
 
 /// The end of the last whole line, and that line.
@@ -220,9 +223,11 @@ impl ChainedFiles {
 pub struct AuditChain {
     pub files: usize,
     pub lines: u64,
+    /// The time of the first line. Earlier ones may have expired, or been removed.
+    pub start: String,
     /// Of the last line.
     pub head: String,
-    /// Whether a line has the expected hash, or is the first and follows one that had it.
+    /// Whether a line has the expected hash.
     pub has_expected: bool,
     /// Lines that do not continue the chain.
     pub break_count: u64,
@@ -246,9 +251,11 @@ impl AuditChain {
             let text = format!("{}: line {number} {problem}", path.display());
             self.breaks.extend((self.breaks.len() < Self::BREAKS_MAX).then_some(text));
         }
-        let is_expected = |link: &Link<'_>| link.hash == expected || (self.lines == 0 && link.prev == expected);
-        self.has_expected |= link.as_ref().is_some_and(is_expected);
+        self.has_expected |= link.as_ref().is_some_and(|link| link.is_whole && link.hash == expected);
         self.head = link.map(|link| link.hash.to_owned()).unwrap_or_default();
+        if self.lines == 0 {
+            self.start = time_of(line).unwrap_or_default();
+        }
         self.lines += 1;
     }
 }

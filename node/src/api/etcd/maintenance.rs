@@ -79,8 +79,9 @@ impl MaintenanceService {
             status: context.rpc(Unary, SERVICE, "Status").require_role(RequiredRole::Nothing).served_by_learners(),
             defragment: context.rpc(Unary, SERVICE, "Defragment").for_role(BuiltinRole::Operator).served_by_learners(),
             defragment_permit: Arc::new(Semaphore::new(1)),
-            hash: context.rpc(Unary, SERVICE, "Hash").for_role(BuiltinRole::Operator).served_by_learners(),
-            hash_kv: context.rpc(Unary, SERVICE, "HashKV").for_role(BuiltinRole::Operator).served_by_learners(),
+            // Only for root, because the hashes of two revisions allow to test guesses of a value.
+            hash: context.rpc(Unary, SERVICE, "Hash").served_by_learners(),
+            hash_kv: context.rpc(Unary, SERVICE, "HashKV").served_by_learners(),
             snapshot: context.rpc(ServerStream, SERVICE, "Snapshot").for_role(BuiltinRole::Backup).served_by_learners(),
             snapshot_permits: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
             kept_snapshots,

@@ -22,7 +22,7 @@ impl Archive {
         let mut keyring = self.refresh_keyring(&mut known).await?;
         if let Some((newest, wrapped)) = changed(&keyring, &own, request).await.map_err(ArchiveError::Key)? {
             let number = known.keyrings().map(|it| it.number()).max().unwrap_or(0).saturating_add(1);
-            let older = known.keyrings().flat_map(|it| it.data_keys()).cloned().collect();
+            let older = keyring.data_keys().cloned().collect();
             keyring = Arc::new(Keyring::new(KeyringHeader { number, wrapped }, newest, older));
             if own_ids(&keyring, &own).await.is_empty() {
                 let error = "this member would have no key: add the new key first, and give it to all members";
@@ -43,12 +43,14 @@ impl Archive {
         self.put_keyring(keyring, known).await?;
         known.newest = Some(Arc::clone(keyring));
         for key in earlier {
-            if let Err(error) = self.attempts(OBJECT_TIMEOUT, || self.store().delete(&key)).await {
-                tracing::warn!(key, %error, "earlier keyring not deleted");
-            }
+            let deleted = self.attempts(OBJECT_TIMEOUT, || self.store().delete(&key)).await;
+            let advice = "the change is made, but a removed master key still opens it; delete it by hand";
+            deleted.map_err(|error| ArchiveError::Key(format!("{key} not deleted: {error}; {advice}")))?;
         }
-        if self.refresh_keyring(known).await?.rank() != keyring.rank() {
-            return Err(ArchiveError::Key("keyring changed meanwhile: list the keys, and try again".to_owned()));
+        self.refresh_keyring(known).await?;
+        if known.keyrings().any(|other| other.number() >= keyring.number() && other.rank() != keyring.rank()) {
+            let error = "another change was made at the same time: list the keys, and repeat the one that is missing";
+            return Err(ArchiveError::Key(error.to_owned()));
         }
         Ok(())
     }

@@ -5,8 +5,9 @@
 //! object  = "HFKEYS01" | Keyring
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use holdfast_base::codec::hex;
@@ -105,6 +106,21 @@ impl Keyring {
         let mut wrapped = Vec::new();
         add_wrapped(&mut wrapped, masters.wrap_with_all(&newest.encode_to_vec()).await?)?;
         Ok(Self::new(KeyringHeader { number: 1, wrapped }, newest, Vec::new()))
+    }
+
+    /// With the same master keys and the same newest data key.
+    pub fn merged_with(&self, others: &[Arc<Self>]) -> Self {
+        let number = others.iter().map(|other| other.number()).fold(self.number(), u64::max).saturating_add(1);
+        let older = others.iter().flat_map(|other| other.data_keys()).chain(self.data_keys()).cloned().collect();
+        Self::new(KeyringHeader { number, ..self.header.clone() }, self.newest.clone(), older)
+    }
+
+    pub fn has_data_keys_of(&self, other: &Self) -> bool {
+        other.all.keys().all(|id| self.all.contains_key(id))
+    }
+
+    pub fn master_ids(&self) -> BTreeSet<String> {
+        self.wrapped().iter().map(|wrapped| master_of(wrapped).id).collect()
     }
 
     pub fn number(&self) -> u64 {

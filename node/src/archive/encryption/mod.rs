@@ -32,7 +32,7 @@ use self::keyring::{KEYRING, Keyring};
 use self::master_keys::MasterKeys;
 pub use self::master_keys::{KeySources, read_key_file};
 use super::objects::{OBJECT_TIMEOUT, numbers_in, store_error};
-use super::{Archive, ArchiveError, ObjectStore, PutMode, StoreError};
+use super::{Archive, ArchiveError, ObjectStore, PutMode};
 
 /// A member that writes looks for a new keyring after this time.
 const KEYRING_AGE_MAX: Duration = Duration::from_secs(30);
@@ -91,13 +91,27 @@ impl Known {
         self.keyrings().find_map(|keyring| keyring.data_key(id))
     }
 
-    /// Fails if a newer keyring is locked: this member's key was removed, and its data key may have leaked.
+    /// Fails unless all locked keyrings are older. This member's key may be removed, and its data key may have leaked.
     fn for_writing(&self) -> Result<Arc<Keyring>, ArchiveError> {
         match (&self.newest, &self.locked) {
-            (Some(newest), locked) if locked.as_ref().is_none_or(|(number, _)| *number <= newest.number()) => {
+            (Some(newest), locked) if locked.as_ref().is_none_or(|(number, _)| *number < newest.number()) => {
                 Ok(Arc::clone(newest))
             }
             _ => Err(self.error()),
+        }
+    }
+
+    /// The newest keyring must have all data keys, because only it is put back. Two members that begin an archive at
+    /// once have the same master keys, so theirs are merged. With other master keys, one is from another archive.
+    fn choose_newest(&mut self) {
+        let Some(best) = self.keyrings().max_by_key(|keyring| keyring.rank()).cloned() else { return };
+        let others: Vec<_> = self.keyrings().filter(|other| !best.has_data_keys_of(other)).cloned().collect();
+        if let Some(foreign) = others.iter().find(|other| other.master_ids() != best.master_ids()) {
+            let [one, other] = [&best, foreign].map(|keyring| keyring.object_keys().remove(0));
+            let error = format!("keyrings of two archives: {one} and {other}; move the foreign one and its copy away");
+            self.locked = Some((u64::MAX, error));
+        } else {
+            self.newest = Some(if others.is_empty() { best } else { Arc::new(best.merged_with(&others)) });
         }
     }
 
@@ -121,14 +135,18 @@ impl Archive {
     /// `id` is the data key that the object names, if any.
     pub(super) async fn decoding(&self, id: Option<KeyId>) -> Result<Decoding, ArchiveError> {
         if self.keys().sources.is_none() {
-            return self.check_plain().await.map(|()| Decoding::Plain);
+            self.check_plain().await?;
+            // Not damage, after which a member would upload a plain base.
+            let no_keyring = || ArchiveError::Key(format!("{NO_KEY}, and bring its directory `keyring` back"));
+            return if id.is_some() { Err(no_keyring()) } else { Ok(Decoding::Plain) };
         }
         let mut known = self.keys().known.lock().await;
         let is_unknown = |known: &Known| id.is_some_and(|id| known.data_key(id).is_none());
-        if known.newest.is_none() || is_unknown(&known) {
+        let is_closed = |known: &Known| known.keyrings().next().is_none();
+        if is_closed(&known) || is_unknown(&known) {
             self.read_keyrings(&mut known).await?;
         }
-        if known.newest.is_none() || (is_unknown(&known) && known.locked.is_some()) {
+        if is_closed(&known) || (is_unknown(&known) && known.locked.is_some()) {
             return Err(known.error());
         }
         Ok(Decoding::Encrypted(id.and_then(|id| known.data_key(id))))
@@ -169,24 +187,34 @@ impl Archive {
         Ok(known.damaged.into_iter().chain(known.locked.map(|(_, error)| error)).collect())
     }
 
-    /// Once is enough, because a plain archive stays plain.
+    /// Until the archive has a timeline, another member may still give it a keyring.
     async fn check_plain(&self) -> Result<(), ArchiveError> {
         let mut known = self.keys().known.lock().await;
-        if known.listed_at.is_none() && !self.list_keyrings().await?.is_empty() {
-            return Err(ArchiveError::Key(NO_KEY.to_owned()));
+        if known.listed_at.is_none() {
+            let is_begun = self.has_timeline().await?;
+            if !self.list_keyrings().await?.is_empty() {
+                return Err(ArchiveError::Key(NO_KEY.to_owned()));
+            }
+            known.listed_at = is_begun.then(rt::now);
         }
-        known.listed_at.get_or_insert_with(rt::now);
         Ok(())
+    }
+
+    /// Call it before the keyring is listed, which a member writes before any timeline.
+    async fn has_timeline(&self) -> Result<bool, ArchiveError> {
+        let dirs = self.attempts(OBJECT_TIMEOUT, || self.store().list_dirs("")).await;
+        Ok(dirs.map_err(|error| store_error("list", "timelines", &error))?.iter().any(|dir| Self::is_timeline(dir)))
     }
 
     /// Returns the keyring for writing, after all its copies are in the store.
     async fn refresh_keyring(&self, known: &mut Known) -> Result<Arc<Keyring>, ArchiveError> {
-        // Before the keyring, which another member may be creating: it writes that first.
-        let is_empty = known.newest.is_none() && Self::timelines(self.keys()).await?.is_empty();
+        let is_empty = known.newest.is_none() && !self.has_timeline().await?;
         self.read_keyrings(known).await?;
-        if is_empty && known.newest.is_none() && known.locked.is_none() && known.damaged.is_empty() {
+        if is_empty && known.opened.is_empty() && known.locked.is_none() && known.damaged.is_empty() {
             let first = Keyring::first(&self.keys().master_keys().await?).await.map_err(ArchiveError::Key)?;
-            known.newest = Some(Arc::new(first));
+            self.put_keyring(&Arc::new(first), known).await?;
+            // Another member may have done the same, with another master key.
+            self.read_keyrings(known).await?;
         }
         let keyring = known.for_writing()?;
         self.put_keyring(&keyring, known).await?;
@@ -220,6 +248,8 @@ impl Archive {
     /// Needs the master keys only for a keyring that is new, so uploads go on while a KMS is away.
     async fn read_keyrings(&self, known: &mut Known) -> Result<(), ArchiveError> {
         let keys = self.list_keyrings().await?;
+        // First, because a store may list a new object only after a moment.
+        known.choose_newest();
         known.opened.retain(|key, _| keys.contains(key));
         (known.locked, known.damaged) = (None, Vec::new());
         for key in keys {
@@ -228,12 +258,11 @@ impl Archive {
             }
             match self.attempts(OBJECT_TIMEOUT, || self.store().get(&key)).await {
                 Ok(stored) => self.open_keyring(key, stored, known).await?,
-                // A change has just replaced it.
-                Err(StoreError::NotFound) => {}
+                // Also if a change has just replaced it, because the listing may then lack the new one.
                 Err(error) => return Err(store_error("get", &key, &error)),
             }
         }
-        known.newest = known.keyrings().max_by_key(|keyring| keyring.rank()).cloned();
+        known.choose_newest();
         Ok(())
     }
 

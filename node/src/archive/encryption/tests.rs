@@ -161,7 +161,53 @@ async fn lost_keyring_is_put_back_and_one_of_a_race_is_kept() {
     rt::sleep(KEYRING_AGE_MAX).await;
     cluster.write_segment().await;
     cluster.objects.objects.lock().extend(elsewhere.objects.lock().clone());
-    change(&cluster.archive, Action::Rotate, "", &[]).await.unwrap();
+    cluster.make_base().await;
+    cluster.objects.objects.lock().retain(|path, _| !path.starts_with(KEYRING));
+    assert!(matches!(open(&cluster.objects, &[]).catalog().await, Err(ArchiveError::Key(_))));
+    cluster.make_base().await;
     cluster.archive = open(&cluster.objects, &[&key]);
     assert_eq!((cluster.verify().await.problems, cluster.keys(KEYRING).len()), (Vec::new(), 2));
+}
+
+#[tokio::test]
+async fn keyring_of_another_archive_stops_uploads_until_it_is_gone() {
+    let [shared, other] = [(); 2].map(|()| Key::random());
+    let (mut cluster, foreign) = (encrypted(&shared).await, encrypted(&shared).await);
+    change(&foreign.archive, Action::Add, "", &[&other]).await.unwrap();
+    change(&foreign.archive, Action::Rotate, "", &[&other]).await.unwrap();
+    let own = cluster.objects.objects.lock().clone();
+    let copied = foreign.objects.objects.lock().clone().into_iter().filter(|(path, _)| path.starts_with(KEYRING));
+    cluster.objects.objects.lock().extend(copied);
+    for archive in [cluster.archive.clone(), open(&cluster.objects, &[&shared])] {
+        assert!(archive.key_for_base().await.unwrap_err().to_string().contains("keyrings of two archives"));
+        archive.catalog().await.unwrap();
+    }
+    *cluster.objects.objects.lock() = own;
+    cluster.make_base().await;
+    assert_eq!(cluster.verify().await.problems, [""; 0]);
+}
+
+#[tokio::test]
+async fn member_that_has_found_the_store_empty_checks_it_again() {
+    let objects = Arc::new(MemoryObjectStore::default());
+    let without_key = open(&objects, &[]);
+    assert!(without_key.key_for_writing().await.unwrap().is_none());
+    open(&objects, &[&Key::random()]).put_log_end(0, None).await.unwrap();
+    assert!(key_error(&without_key).await.contains("archive is encrypted"));
+}
+
+#[tokio::test]
+async fn outdated_keyring_stops_retention() {
+    let key = Key::random();
+    let mut cluster = encrypted(&key).await;
+    let outdated = cluster.objects.objects.lock().clone().into_iter().filter(|(path, _)| path.starts_with(KEYRING));
+    change(&cluster.archive, Action::Rotate, "", &[]).await.unwrap();
+    cluster.make_base().await;
+    cluster.objects.objects.lock().retain(|path, _| !path.starts_with(KEYRING));
+    cluster.objects.objects.lock().extend(outdated);
+    cluster.archive = open(&cluster.objects, &[&key]);
+    cluster.write_segment().await;
+    cluster.make_base().await;
+    let report = cluster.prune(Duration::ZERO).await;
+    assert!(report.objects == 0 && report.kept_because.contains("outdated"), "{report:?}");
 }

@@ -176,8 +176,11 @@ async fn list_versions(client: Arc<Client>, before_unix_ms: u64) -> Result<Versi
 pub(super) fn describe(error: &(dyn Error + 'static)) -> String {
     let text = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
     let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last().map(ToString::to_string);
-    let short: String = text.chars().take(ERROR_CHARS_MAX).collect();
-    match cause.filter(|cause| !cause.contains('\n') && cause.len() < ERROR_CHARS_MAX && !short.contains(cause)) {
+    // It may quote the name of any object in the bucket.
+    let short: String = text.chars().filter(|letter| !letter.is_control()).take(ERROR_CHARS_MAX).collect();
+    match cause
+        .filter(|cause| !cause.contains(char::is_control) && cause.len() < ERROR_CHARS_MAX && !short.contains(cause))
+    {
         Some(cause) if cause.contains("URL scheme is not allowed") => {
             format!("{short}: the endpoint does not use https; set AWS_ALLOW_HTTP=true to allow that")
         }

@@ -230,11 +230,17 @@ async fn create(
             let (file, check) = (PathBuf::from(file), DigestCheck::Required);
             let key_file = settings.store_access.keys.file.clone();
             let keys = snapshot_keys(io, &file, key_file).await.map_err(|error| format!("on {name}: {error}"))?;
+            let is_unproven = keys.is_empty() && settings.store_access.keys.is_any();
+            let unproven = is_unproven.then(|| "the snapshot is not encrypted, so its origin is not proven".to_owned());
             let options = RestoreOptions { file, check, keys, data_dir, wal_dir: None, name, cluster, revisions };
             let restored = on_disk(move || restore::restore(&own_io, &options)).await;
             let restored = restored.map_err(|error| format!("restore failed on {}: {error}", settings.name))?;
             let point = format!("revision {}", restored.imported.revision);
-            Ok(Created { cluster_id: restored.cluster.0, point, warnings: warning.into_iter().collect() })
+            Ok(Created {
+                cluster_id: restored.cluster.0,
+                point,
+                warnings: warning.into_iter().chain(unproven).collect(),
+            })
         }
         Some(Source::Follow(source)) => {
             let seeding = async {

@@ -52,7 +52,9 @@ pub fn uri(der: &CertificateDer<'_>) -> String {
         GeneralName::URI(uri) => Some(*uri),
         _ => None,
     });
-    uris.next().filter(|_| uris.next().is_none()).unwrap_or_default().to_owned()
+    // Otherwise `root` would be a user, and `db/../web` would be below `db/`.
+    let is_plain = |uri: &str| uri.contains("://") && !uri.split('/').any(|part| matches!(part, "." | ".."));
+    uris.next().filter(|uri| uris.next().is_none() && is_plain(uri)).unwrap_or_default().to_owned()
 }
 
 fn chain(files: &Files, file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
