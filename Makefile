@@ -17,16 +17,17 @@
 #   PODS=900             `kubernetes`: size of the deployment
 #   BASELINE=v0.1.0      `semver`, `upgrade-test`: the earlier commit; default: the last tag, else a fixed commit
 #   PGO=0                `dist`: a slower server, without profile-guided optimization and its second build
-#   BIN=                 `image`, `helm-test`: take the programs from this folder, and build none
+#   BIN=                 `image`, `helm-test`, `etcd-suites`: take the programs from this folder, and build none
 #   IMAGE=holdfast:0.1.0 `image`: its name
 #   STEPS=               `helm-test`: only these steps of deploy/helm/test/run.sh, separated by spaces
+#   JOBS=2               `etcd-suites`: tests at the same time; TEST='common/.*' selects some, RESUME=1 continues a run
 #   KEEP=1               `demo`: keep the data folder and the logs; `helm-test`: keep the cluster for the next run
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help deps test-deps demo test test-long check fix sim sim-build mutants jepsen failover differential bench
-.PHONY: release fixture upgrade-test
+.PHONY: release fixture upgrade-test etcd-suites
 .PHONY: demo-migrate migrations robustness fuzz pgo dist install-test image helm-test console console-test docs site
 .PHONY: peers clientv3 kubernetes corruption model demo-restore demo-region archive regions examples semver reference
 
@@ -169,6 +170,10 @@ peers: ## build the newest etcd into target/peers, for comparisons; skipped with
 clientv3: deps peers ## test with etcd's Go client, on the newest etcd and on Holdfast; skipped without Go
 	cargo build --workspace --bins
 	@HOLDFAST_BIN=$(bins)/holdfast deploy/compat/run.sh clientv3
+
+etcd-suites: deps ## run etcd's own end-to-end tests on Holdfast, and compare with the expected failures; needs Go
+	$(if $(BIN),,cargo build --profile $(PROFILE) $(programs))
+	BIN=$(or $(BIN),$(bins)) deploy/compat/etcd-suites.py
 
 examples: deps ## run the examples in Rust, Go, Python and TypeScript
 	cargo build --workspace --bins --examples
