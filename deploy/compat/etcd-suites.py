@@ -52,8 +52,8 @@ ISOLATED += ["sh", "-c", 'ip link set lo up && "$@"; exit $?', "sh"]
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD", "HOLDFAST", "E2E_"))}
 ENVIRONMENT["PATH"] += ":/usr/sbin:/sbin"
 
-# The outcome that each kind of entry requires.
-KINDS = {"difference": "FAIL", "internals": "FAIL", "skipped": "SKIP", "untried": None}
+# The outcome that each kind of entry expects. Only `timing` also allows a pass.
+KINDS = {"difference": "FAIL", "internals": "FAIL", "timing": "FAIL", "skipped": "SKIP", "untried": None}
 # With -test.v=test2json, Go starts its own lines with this byte.
 EVENT = re.compile(r"\x16(?:=== RUN +(?P<started>\S+)|\s*--- (?P<outcome>PASS|FAIL|SKIP): (?P<ended>\S+))")
 EXIT = re.compile(r"^\x16exit status (-?\d+)\n", re.MULTILINE)
@@ -234,7 +234,7 @@ def compare(test, results, entries):
         listed = [entry for entry in entries if entry.matches(name)]
         allowing = [entry for entry in listed if outcome == KINDS[entry.kind]]
         if outcome == "PASS":
-            if listed:
+            if any(entry.kind != "timing" for entry in listed):
                 problems.append(f"{name}: PASS, but listed as {listed[0].kind}")
         elif fitting := [entry for entry in allowing if re.search(entry.output, output)]:
             kinds.add(fitting[0].kind)
