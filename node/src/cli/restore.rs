@@ -88,7 +88,8 @@ pub fn run(matches: &ArgMatches) -> u8 {
         {
             return Ok(code);
         }
-        let archives = archives(&store, &location.url, text(matches, "timeline")).await?;
+        let at = text(matches, "as-of").map(|time| format!("as of {time}: ")).unwrap_or_default();
+        let archives = archives(&store, &location.url, text(matches, "timeline")).await.map_err(|error| at + &error)?;
         let Some(plan) = plan else {
             let (listing, code) = list(&archives).await?;
             return Ok(print::output(&listing).max(code));
@@ -121,7 +122,9 @@ fn location(matches: &ArgMatches, configured: Option<StoreLocation>) -> Result<S
         None => None,
         Some(_) if !url.starts_with("s3://") => return Err("--as-of needs an s3:// bucket with versions".to_owned()),
         Some(Ok(Some(Point::UnixS(unix_s)))) => Some(unix_s.saturating_mul(1000)),
-        Some(_) => return Err("--as-of: expected a time like 14:31 (today, local) or 2025-06-30T14:31:05Z".to_owned()),
+        Some(_) => {
+            return Err("--as-of: expected a past time like 14:31 (today, local) or 2025-06-30T14:31:05Z".to_owned());
+        }
     };
     Ok(StoreLocation {
         url,

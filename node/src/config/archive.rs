@@ -21,6 +21,11 @@ pub(super) fn access(reader: &FlagReader<'_>, data_dir: &Path) -> Result<StoreAc
     let path = |name| reader.read(name, "", |text| Ok(Some(PathBuf::from(text)).filter(|_| !text.is_empty())));
     let [options_file, key_file, kms_socket, scratch_dir] = ACCESS_SETTINGS.map(path);
     let scratch_dir = scratch_dir?.unwrap_or(StoreAccess::new(data_dir).scratch_dir);
+    // As from a template with an unset variable. The archive would be plain.
+    let is_empty = |name: &&str| reader.sources.get(name).is_some_and(|given| given.text.trim().is_empty());
+    if let Some(name) = ["archive-key-file", "archive-kms-socket"].into_iter().find(is_empty) {
+        return Err(ConfigError::Conflict(format!("--{name} is empty; name a file, or remove the setting")));
+    }
     let keys = KeySources { file: key_file?, kms_socket: kms_socket? };
     Ok(StoreAccess { options_file: options_file?, keys, scratch_dir })
 }

@@ -97,6 +97,7 @@ async fn follower_with_a_wrong_key_is_reported() {
         if status.lines().any(is_named) { Ok(()) } else { Err(status) }
     })
     .await;
+    expect(&ctl(&cluster, "backup doctor"), 11, &["wrong key"]);
     cluster.client().put("key", "value").await.unwrap();
     archived(&cluster).await;
 }

@@ -335,7 +335,7 @@ impl RpcMethod {
     }
 
     /// Finishes the record of a request that is rejected.
-    async fn admit_request(
+    pub async fn admit_request(
         &self,
         learner_policy: LearnerPolicy,
         subject: Subject,
@@ -374,7 +374,7 @@ impl RpcMethod {
         };
         match admitted {
             Ok(call) => {
-                call_record.is_admin_action = self.required_role.administration().is_some();
+                call_record.is_admin_action = self.required_role.is_for_changes();
                 Ok((call_record, call))
             }
             Err(status) => {

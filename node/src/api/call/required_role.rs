@@ -16,6 +16,11 @@ pub enum RequiredRole {
 }
 
 impl RequiredRole {
+    /// Not the monitor's calls, with which it could displace the changes from their audit log.
+    pub fn is_for_changes(self) -> bool {
+        self.administration().is_some() && self != Self::Builtin(BuiltinRole::Monitor)
+    }
+
     /// `None` unless the method is one for administrators.
     pub fn administration(self) -> Option<RequiredAccess> {
         match self {

@@ -8,6 +8,7 @@ use holdfast_base::rt;
 use holdfast_base::types::FeatureLevel;
 use holdfast_proto::archive::archiver_server::Archiver as ArchiverApi;
 use holdfast_proto::archive::{ExchangeRequest, FindRequest, FindResponse, MemberState};
+use holdfast_proto::encryption::Key;
 use holdfast_proto::utc_text;
 use holdfast_proto::v1::backup_server::Backup;
 use holdfast_proto::v1::backup_update::Update;
@@ -26,7 +27,7 @@ use super::inspect::history_start;
 use super::job::{self, Job};
 use crate::api::ApiOptions;
 use crate::api::call::shutdown::TerminationSignal;
-use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RequiredRole, RpcMethod};
+use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RequestHead, RequiredRole, RpcMethod, Subject};
 use crate::api::grpc_status::{self, OrStatus as _};
 use crate::archive::{ArchiveError, Archiver};
 use crate::member::Member;
@@ -34,6 +35,7 @@ use crate::member::Member;
 const SERVICE: &str = "holdfast.v1.Backup";
 /// By which a client's clock may be ahead.
 const FUTURE_S_MAX: u64 = 5;
+const KEYS_LOGGED_MAX: usize = 16;
 const STATE_TIMEOUT: Duration = Duration::from_millis(500);
 
 type Updates = job::Updates<BackupUpdate>;
@@ -116,7 +118,7 @@ impl BackupService {
 
     async fn stream<Q, F>(
         &self,
-        rpc: &RpcMethod,
+        (rpc, subject): (&RpcMethod, Subject),
         request: Request<Q>,
         work: impl FnOnce(Q, Archiver, Arc<Job<Update>>) -> F + Send + 'static,
     ) -> Result<Response<Updates>, Status>
@@ -124,7 +126,8 @@ impl BackupService {
         Q: Message + 'static,
         F: Future<Output = Result<Update, ArchiveError>> + Send,
     {
-        let (call_record, request, _call) = rpc.open_response_stream(LearnerPolicy::Served, request).await?;
+        let (head, request) = RequestHead::split(request);
+        let (call_record, _call) = rpc.admit_request(LearnerPolicy::Served, subject, &head, &request).await?;
         let no_archive = || Status::failed_precondition("holdfast: this member has no --archive-url");
         let admitted = self
             .archiver
@@ -145,6 +148,14 @@ impl BackupService {
         let to_message = |update| BackupUpdate { update: Some(update) };
         Ok(job::stream((rpc.clone(), call_record), self.stopping.clone(), (Update::Progress, to_message), work))
     }
+}
+
+/// For the audit log, with the ids of the keys.
+fn describe_keyring_request(request: &KeyringRequest) -> String {
+    let given =
+        request.master_keys.iter().take(KEYS_LOGGED_MAX).filter_map(|key| Some(Key::from_bytes(key)?.id().to_string()));
+    let given: Vec<String> = given.collect();
+    format!("{} {:.16} given [{}]", request.action().as_str_name(), request.id, given.join(","))
 }
 
 /// Never `Unavailable`: the member works, and clients would report a lost connection.
@@ -180,49 +191,49 @@ impl Backup for BackupService {
     }
 
     async fn list(&self, request: Request<ListArchiveRequest>) -> Result<Response<Updates>, Status> {
-        self.stream(&self.list, request, |_, archiver, job| async move {
+        self.stream((&self.list, Subject::None), request, |_, archiver, job| async move {
             archiver.list(&job.progress).await.map(Update::Listing)
         })
         .await
     }
 
     async fn verify(&self, request: Request<VerifyArchiveRequest>) -> Result<Response<Updates>, Status> {
-        self.stream(&self.verify, request, |request, archiver, job| async move {
+        self.stream((&self.verify, Subject::None), request, |request, archiver, job| async move {
             archiver.verify(request.level(), &job.progress).await.map(Update::Verified)
         })
         .await
     }
 
     async fn create_base(&self, request: Request<CreateBaseRequest>) -> Result<Response<Updates>, Status> {
-        self.stream(&self.create_base, request, |_, archiver, job| async move {
+        self.stream((&self.create_base, Subject::None), request, |_, archiver, job| async move {
             archiver.create_base(&job.progress).await.map(Update::Base)
         })
         .await
     }
 
     async fn prune(&self, request: Request<PruneArchiveRequest>) -> Result<Response<Updates>, Status> {
-        self.stream(&self.prune, request, |request, archiver, job| async move {
+        self.stream((&self.prune, Subject::None), request, |request, archiver, job| async move {
             archiver.prune(request.dry_run, &job.progress).await.map(Update::Pruned)
         })
         .await
     }
 
     async fn doctor(&self, request: Request<DoctorRequest>) -> Result<Response<Updates>, Status> {
-        self.stream(&self.doctor, request, |_, archiver, job| async move {
+        self.stream((&self.doctor, Subject::None), request, |_, archiver, job| async move {
             archiver.doctor(&job.progress).await.map(Update::Doctor)
         })
         .await
     }
 
     async fn drill(&self, request: Request<DrillRequest>) -> Result<Response<Updates>, Status> {
-        self.stream(&self.drill, request, |_, archiver, job| async move {
+        self.stream((&self.drill, Subject::None), request, |_, archiver, job| async move {
             archiver.drill(&job.progress).await.map(Update::Drill)
         })
         .await
     }
 
     async fn read_keys(&self, request: Request<ReadArchivedKeysRequest>) -> Result<Response<Updates>, Status> {
-        self.stream(&self.read_keys, request, |request, archiver, job| async move {
+        self.stream((&self.read_keys, Subject::None), request, |request, archiver, job| async move {
             let send = |keys| job.send(Ok(Update::Keys(keys)));
             archiver.read_keys(request, &job.progress, send).await.map(Update::Keys)
         })
@@ -230,14 +241,15 @@ impl Backup for BackupService {
     }
 
     async fn read_history(&self, request: Request<ReadArchivedHistoryRequest>) -> Result<Response<Updates>, Status> {
-        self.stream(&self.read_history, request, |request, archiver, job| async move {
+        self.stream((&self.read_history, Subject::None), request, |request, archiver, job| async move {
             archiver.read_history(request, &job.progress).await.map(Update::History)
         })
         .await
     }
 
     async fn keyring(&self, request: Request<KeyringRequest>) -> Result<Response<Updates>, Status> {
-        self.stream(&self.keyring, request, |request, archiver, job| async move {
+        let subject = Subject::from(describe_keyring_request(request.get_ref()));
+        self.stream((&self.keyring, subject), request, |request, archiver, job| async move {
             archiver.change_keyring(&request, &job.progress).await.map(Update::Keyring)
         })
         .await

@@ -24,8 +24,15 @@ fn check(name: &str, result: CheckResult, detail: impl Into<String>) -> DoctorCh
 }
 
 impl Archive {
-    /// Whether the store has the object, whole or not. Makes one attempt.
+    /// Whether the store has the object, whole or not. Makes one attempt. For the probe of another member's
+    /// `doctor`, it also fails if this member's key does not open the archive.
     pub async fn has(&self, key: &str) -> Result<bool, ArchiveError> {
+        if key.starts_with(PROBES) {
+            let checked = rt::timeout(TIMEOUT, Box::pin(self.without_retries().check_encryption())).await;
+            if let Ok(Err(error @ ArchiveError::Key(_))) = checked {
+                return Err(error);
+            }
+        }
         match within(TIMEOUT, self.store().get(&self.path(key))).await {
             Ok(_) => Ok(true),
             Err(StoreError::NotFound) => Ok(false),
