@@ -48,15 +48,15 @@ pub fn replace_value(data_dir: &Path, old: &str, new: &str) {
     let (rev, mut event) = found.expect("the value is in the state");
     let value_at = event.len() - old.len();
     event[value_at..].copy_from_slice(new.as_bytes());
-    let key = event[49..value_at].to_vec();
+    let key_bytes = u32::from_le_bytes(event[45..49].try_into().expect("four bytes")) as usize;
+    let key = event[value_at - key_bytes..value_at].to_vec();
     let checksum = value_checksum(&key, new.as_bytes()).to_le_bytes();
     event[41..45].copy_from_slice(&checksum);
     let version_key = [&key[..], &[0, 1], &rev].concat();
     let version =
         engine.view().get(Column::Versions, &version_key).expect("a whole state").expect("each event has one");
     let mut version = version.to_vec();
-    let checksum_at = version.len() - 4;
-    version[checksum_at..].copy_from_slice(&checksum);
+    version[25..29].copy_from_slice(&checksum);
     let mut batch = Batch::default();
     batch.put(Column::History, rev, event);
     batch.put(Column::Versions, version_key, version);
