@@ -28,6 +28,6 @@ HOLDFAST_KILL_ROUNDS=${ROUNDS:-30} HOLDFAST_TEST_KILL_INTERVAL_S=20 HOLDFAST_TES
     tests leaders_were_killed
 
 echo "== S3 with versions"
-s3_put "archive?versioning=" --data \
-    '<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>'
+s3_put "archive?versioning=" --header 'Content-Type: application/xml' --header 'x-amz-content-sha256: UNSIGNED-PAYLOAD' \
+    --data '<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>'
 tests --ignored attacked_bucket

@@ -137,6 +137,7 @@ test("one click finds the holder of a lock", async (context) => {
     assert.doesNotMatch(await text(page), /host-7/);
     await showValues(page);
     await shows(page, ".lock", /election.*host-7/);
+    await page.getByText("Waiters, and how").click();
     await click(page, "runbook");
     await shows(page, ".doc h2", /lock/i);
 });
