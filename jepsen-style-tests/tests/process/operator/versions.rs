@@ -106,5 +106,5 @@ async fn cluster_of_an_earlier_build_upgrades_under_load_and_goes_back() {
     let found = load.stop().await.check(&cluster.client(), "load/").await;
     println!("{} writes failed, and {} have an unknown outcome", found.failed, found.unknown);
     assert_eq!((found.failed, found.unknown), (0, 0));
-    expect(&ctl(&cluster, "scrub run"), 0, &[]);
+    expect(&ctl(&cluster, "scrub --now"), 0, &[]);
 }
