@@ -54,8 +54,13 @@ fn open_files(settings: &Settings, disk: &dyn Disk) -> Option<String> {
     let access = &settings.store_access;
     let secrets = tls_keys.chain(&access.keys.file).chain(&access.options_file).map(|file| (file, EVERYONE));
     let paths = [(&settings.data_dir, OTHER_USERS), (&settings.wal_dir, OTHER_USERS)].into_iter().chain(secrets);
-    let open = paths.filter(|(path, forbidden)| disk.permissions(path).is_ok_and(|mode| mode & forbidden != 0));
-    let mut open: Vec<String> = open.map(|(path, _)| path.display().to_string()).collect();
+    let mut open = Vec::new();
+    for (path, forbidden) in paths {
+        match disk.permissions(path) {
+            Ok(mode) => open.extend((mode & forbidden != 0).then(|| path.display().to_string())),
+            Err(error) => return Some(format!("not checked: {}: {error}", path.display())),
+        }
+    }
     open.dedup();
     (!open.is_empty()).then(|| format!("other users have access; run chmod go= {}", open.join(" ")))
 }

@@ -14,6 +14,7 @@ async fn security_checks_name_each_finding_and_its_members() {
     let store = Store::directory();
     let mut cluster = ProcessCluster::prepare(&store.spec(3));
     cluster.add_flag(0, "--allow-gameday");
+    cluster.add_flag(0, &format!("--archive-options-file={}/missing", store.folder.path().display()));
     (0..3).for_each(|node| cluster.spawn(node));
     cluster.wait_leader(None).await;
     std::fs::set_permissions(cluster.data_dir(1), std::fs::Permissions::from_mode(0o750)).unwrap();
@@ -21,6 +22,7 @@ async fn security_checks_name_each_finding_and_its_members() {
     let findings = ["FAILED  authentication", "FAILED  peer-port", "FAILED  archive", "FAILED  audit-log"];
     expect(&checked, 10, &findings);
     expect(&checked, 10, &["FAILED  gameday         n1:", "FAILED  files           n2:", "ok      client-tls"]);
+    expect(&checked, 10, &["FAILED  files           n1: not checked"]);
     let checklist = include_str!("../../../../../SECURITY.md");
     for name in checked.out().lines().filter_map(|line| line.split_whitespace().nth(1)) {
         assert!(checklist.contains(&format!("| `{name}` |")), "{name} is not in SECURITY.md");
