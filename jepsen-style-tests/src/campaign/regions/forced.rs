@@ -176,22 +176,30 @@ async fn read_fork(
     sent: Vec<KeyChange>,
 ) -> Result<ForkRecord, String> {
     let new = &operator.clients[PROMOTED.0];
+    let (mut listed, mut warning) = (Vec::new(), String::new());
     let complete_list = async || {
-        let mut listed = Vec::new();
+        listed.clear();
         let summary = new.lost_writes(|event| {
             if let LostWritesEvent::Write(write) = event {
                 listed.extend(key_change(write));
             }
         });
         let summary = summary.await.map_err(|error| error.to_string());
+        warning = summary.as_ref().map(|summary| summary.warning.clone()).unwrap_or_default();
         if !summary.as_ref().is_ok_and(|summary| summary.is_complete) {
             // A restore is expensive.
             rt::sleep(Duration::from_secs(5)).await;
             return Err(format!("the list is incomplete: {summary:?}"));
         }
-        Ok(listed)
+        Ok(())
     };
-    let listed = eventually(complete_list).await?;
+    let result = eventually(complete_list).await;
+    // No record shows that a third cluster was never promoted, so this warning stays. The list must still be exact.
+    let is_switch_unfinished =
+        warning.contains(" was demoted for ") && !warning.contains(&format!(" was demoted for {PROMOTED} "));
+    if !is_switch_unfinished {
+        result?;
+    }
     let kept = Content { revision: fork.last_revision, ..read_content(new, fork.first_revision).await? };
     // The last primary has come furthest.
     let mut abandoned = kept.clone();
