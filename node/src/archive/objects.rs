@@ -162,7 +162,11 @@ impl Archive {
 
     /// The timelines in a store, sorted.
     pub async fn timelines(store: &ArchiveStore) -> Result<Vec<String>, ArchiveError> {
-        let names = Self::new(store, "").attempts(LIST_TIMEOUT, || store.objects.list_dirs("")).await;
+        Self::new(store, "").list_timelines(LIST_TIMEOUT).await
+    }
+
+    pub(super) async fn list_timelines(&self, timeout: Duration) -> Result<Vec<String>, ArchiveError> {
+        let names = self.attempts(timeout, || self.store().list_dirs("")).await;
         let mut names = names.map_err(|error| store_error("list", "timelines", &error))?;
         names.retain(|name| Self::is_timeline(name));
         names.sort();

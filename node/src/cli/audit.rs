@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use holdfast_base::env::RealDisk;
 use holdfast_node::api::{AuditChain, verify_audit_log};
@@ -13,7 +14,7 @@ const EXIT_BROKEN: u8 = 10;
 
 pub fn command() -> Command {
     let file = Arg::new("file").value_name("FILE").required(true).value_parser(value_parser!(PathBuf));
-    let expect = Arg::new("expect").long("expect").value_name("HASH");
+    let expect = Arg::new("expect").long("expect").value_name("HASH").value_parser(NonEmptyStringValueParser::new());
     let verify = Command::new("verify")
         .about("Check that no line of an audit log was changed, removed or moved")
         .after_help("Exit codes: 0 whole; 1 unreadable; 10 broken, or without the expected hash.")

@@ -16,14 +16,15 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Settings that also serve to read the archives of other clusters.
 const ACCESS_SETTINGS: [&str; 4] =
     ["archive-options-file", "archive-key-file", "archive-kms-socket", "archive-scratch-dir"];
+/// An empty value is an error, from any source. A template with an unset variable would give a plain archive.
+pub(super) const KEY_SETTINGS: [&str; 2] = ["archive-key-file", "archive-kms-socket"];
 
 pub(super) fn access(reader: &FlagReader<'_>, data_dir: &Path) -> Result<StoreAccess, ConfigError> {
     let path = |name| reader.read(name, "", |text| Ok(Some(PathBuf::from(text)).filter(|_| !text.is_empty())));
     let [options_file, key_file, kms_socket, scratch_dir] = ACCESS_SETTINGS.map(path);
     let scratch_dir = scratch_dir?.unwrap_or(StoreAccess::new(data_dir).scratch_dir);
-    // As from a template with an unset variable. The archive would be plain.
     let is_empty = |name: &&str| reader.sources.get(name).is_some_and(|given| given.text.trim().is_empty());
-    if let Some(name) = ["archive-key-file", "archive-kms-socket"].into_iter().find(is_empty) {
+    if let Some(name) = KEY_SETTINGS.into_iter().find(is_empty) {
         return Err(ConfigError::Conflict(format!("--{name} is empty; name a file, or remove the setting")));
     }
     let keys = KeySources { file: key_file?, kms_socket: kms_socket? };
@@ -63,12 +64,11 @@ pub(super) fn settings(reader: &FlagReader<'_>, data_dir: &Path) -> Result<Optio
 
 /// A duration of at least a second, also in days.
 fn period(text: &str) -> Result<Duration, InvalidValue> {
-    let days = match text.trim() {
-        "daily" => Some(1),
-        "weekly" => Some(7),
-        other => other.strip_suffix('d').and_then(|days| days.parse::<u16>().ok()),
+    let period = match text.trim() {
+        "daily" => Some(DAY),
+        "weekly" => Some(7 * DAY),
+        other => values::duration(other).ok(),
     };
-    let period = days.map(|days| DAY * u32::from(days)).or_else(|| values::duration(text).ok());
     let period = period.filter(|period| (Duration::from_secs(1)..=DAY * u32::from(u16::MAX)).contains(period));
     period.ok_or_else(|| InvalidValue("a length of time like 7d, 12h or 30m, daily, or weekly".to_owned()))
 }

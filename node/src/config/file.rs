@@ -104,8 +104,7 @@ impl ConfigReader<'_> {
             FlagLookup::Unknown => return self.unknown(written.to_owned(), read),
         };
         let text = match value {
-            // A key without a value counts as unset.
-            Value::Null => return Ok(()),
+            Value::Null => String::new(),
             Value::String(text) => text,
             Value::Bool(switch) => switch.to_string(),
             Value::Number(number) if kind == FlagKind::Duration => format!("{number}ns"),

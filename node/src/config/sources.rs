@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use super::archive::KEY_SETTINGS;
 use super::compat_mode::CompatMode;
 use super::etcd_flags::{ETCD_ONLY_FLAGS, EXPERIMENTAL_PREFIX, FlagLookup, look_up_flag};
 use super::flags::{SETTINGS, setting};
@@ -93,11 +94,11 @@ impl Sources {
     }
 
     /// Sets a value unless an earlier source had the setting. An empty value counts as unset, except for a flag in
-    /// native mode.
+    /// native mode and for the archive's keys.
     fn add(&mut self, name: &str, given: RawValue) -> Result<(), ConfigError> {
         let is_nothing =
             given.text.is_empty() && (given.source != Source::Flag || self.compat_mode == CompatMode::Etcd);
-        if is_nothing {
+        if is_nothing && !KEY_SETTINGS.contains(&name) {
             return Ok(());
         }
         match look_up_flag(self.compat_mode, name) {

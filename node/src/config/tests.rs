@@ -390,3 +390,17 @@ fn memory_that_is_too_small_for_a_request_or_larger_than_the_machine_is_reported
     assert!(warnings("4GiB").iter().all(|warning| !warning.starts_with("memory too small")));
     assert!(warnings("1000000GiB")[0].starts_with("--max-memory-bytes too high"));
 }
+
+#[test]
+fn empty_key_setting_is_rejected_from_every_source() {
+    let url = [("archive-url", "/archive")];
+    for result in [
+        resolved(&[url[0], ("archive-key-file", "")], &[], None),
+        resolved(&url, &[("HOLDFAST_ARCHIVE_KEY_FILE", "")], None),
+        resolved(&url, &[("HOLDFAST_ARCHIVE_KMS_SOCKET", "")], None),
+        resolved(&url, &[], Some("archive-key-file: \"\"\n")),
+        resolved(&url, &[], Some("archive-key-file:\n")),
+    ] {
+        assert!(result.expect_err("the archive would be plain").to_string().contains("is empty"));
+    }
+}

@@ -52,9 +52,9 @@ pub enum Switch {
     Off,
 }
 
-/// A duration in Go's format: numbers with units, without separators.
+/// A duration in Go's format, and with days: numbers with units, without separators.
 pub fn duration(text: &str) -> Result<Duration, InvalidValue> {
-    const EXPECTED_FORMAT: &str = "a length of time like 500ms, 10s, 5m or 1h30m";
+    const EXPECTED_FORMAT: &str = "a length of time like 500ms, 10s, 1h30m or 7d";
     let mut rest = text.trim();
     if rest == "0" {
         return Ok(Duration::ZERO);
@@ -69,6 +69,7 @@ pub fn duration(text: &str) -> Result<Duration, InvalidValue> {
         rest = &rest[digits..];
         let letters = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
         let unit = match &rest[..letters] {
+            "d" => 86_400.0,
             "h" => 3600.0,
             "m" => 60.0,
             "s" => 1.0,

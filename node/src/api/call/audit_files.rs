@@ -227,7 +227,7 @@ pub struct AuditChain {
     pub start: String,
     /// Of the last line.
     pub head: String,
-    /// Whether a line has the expected hash.
+    /// Whether a line has the expected hash, or follows it: the line with that hash may have expired.
     pub has_expected: bool,
     /// Lines that do not continue the chain.
     pub break_count: u64,
@@ -251,7 +251,8 @@ impl AuditChain {
             let text = format!("{}: line {number} {problem}", path.display());
             self.breaks.extend((self.breaks.len() < Self::BREAKS_MAX).then_some(text));
         }
-        self.has_expected |= link.as_ref().is_some_and(|link| link.is_whole && link.hash == expected);
+        self.has_expected |=
+            link.as_ref().is_some_and(|link| link.is_whole && [link.hash, link.prev].contains(&expected));
         self.head = link.map(|link| link.hash.to_owned()).unwrap_or_default();
         if self.lines == 0 {
             self.start = time_of(line).unwrap_or_default();
@@ -346,6 +347,12 @@ mod tests {
         ] {
             disk.write_durable(Path::new("/audit"), lines.concat().as_bytes());
             assert!(verify(&disk, &head).breaks[0].contains(problem), "{problem}");
+        }
+        disk.write_durable(Path::new("/audit"), line[0].as_bytes());
+        let first = verify(&disk, "").head;
+        for (kept, has_expected) in [(1.., true), (2.., false)] {
+            disk.write_durable(Path::new("/audit"), line[kept].concat().as_bytes());
+            assert_eq!(verify(&disk, &first).has_expected, has_expected, "after the first lines have expired");
         }
         disk.write_durable(Path::new("/audit"), line[..3].concat().as_bytes());
         let shortened = verify(&disk, &head);

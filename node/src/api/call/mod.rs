@@ -327,15 +327,16 @@ impl RpcMethod {
     pub async fn open_response_stream<Q: Message>(
         &self,
         learner_policy: LearnerPolicy,
+        subject: Subject,
         request: Request<Q>,
     ) -> Result<(CallRecord, Q, CallContext), Status> {
         let (head, request) = RequestHead::split(request);
-        let (call_record, call) = self.admit_request(learner_policy, Subject::None, &head, &request).await?;
+        let (call_record, call) = self.admit_request(learner_policy, subject, &head, &request).await?;
         Ok((call_record, request, call))
     }
 
     /// Finishes the record of a request that is rejected.
-    pub async fn admit_request(
+    async fn admit_request(
         &self,
         learner_policy: LearnerPolicy,
         subject: Subject,

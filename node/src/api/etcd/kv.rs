@@ -340,9 +340,8 @@ impl Kv for KvService {
 
     async fn range_stream(&self, request: Request<RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
         let client = self.proxy.client(request.metadata().as_ref(), request.extensions());
-        let (mut call_record, request, call) =
-            self.range_stream.open_response_stream(learner_policy(request.get_ref()), request).await?;
-        call_record.subject = Subject::Key(request.key.clone());
+        let (policy, subject) = (learner_policy(request.get_ref()), Subject::Key(request.get_ref().key.clone()));
+        let (call_record, request, call) = self.range_stream.open_response_stream(policy, subject, request).await?;
         let (context, stopping) = (self.context.clone(), self.stopping.clone());
         let mut reader = range_stream::RangeStreamReader::new(context, request, call, stopping, client);
         // Before the response begins, so that `proxy/` can still pass the whole call on.

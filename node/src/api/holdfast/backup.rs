@@ -27,7 +27,7 @@ use super::inspect::history_start;
 use super::job::{self, Job};
 use crate::api::ApiOptions;
 use crate::api::call::shutdown::TerminationSignal;
-use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RequestHead, RequiredRole, RpcMethod, Subject};
+use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RequiredRole, RpcMethod, Subject};
 use crate::api::grpc_status::{self, OrStatus as _};
 use crate::archive::{ArchiveError, Archiver};
 use crate::member::Member;
@@ -126,8 +126,7 @@ impl BackupService {
         Q: Message + 'static,
         F: Future<Output = Result<Update, ArchiveError>> + Send,
     {
-        let (head, request) = RequestHead::split(request);
-        let (call_record, _call) = rpc.admit_request(LearnerPolicy::Served, subject, &head, &request).await?;
+        let (call_record, request, _call) = rpc.open_response_stream(LearnerPolicy::Served, subject, request).await?;
         let no_archive = || Status::failed_precondition("holdfast: this member has no --archive-url");
         let admitted = self
             .archiver
@@ -155,7 +154,7 @@ fn describe_keyring_request(request: &KeyringRequest) -> String {
     let given =
         request.master_keys.iter().take(KEYS_LOGGED_MAX).filter_map(|key| Some(Key::from_bytes(key)?.id().to_string()));
     let given: Vec<String> = given.collect();
-    format!("{} {:.16} given [{}]", request.action().as_str_name(), request.id, given.join(","))
+    format!("{} id={:.16} sent_keys={}", request.action().as_str_name(), request.id, given.join(","))
 }
 
 /// Never `Unavailable`: the member works, and clients would report a lost connection.

@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::job::{self, Job};
 use crate::api::call::shutdown::TerminationSignal;
-use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RpcMethod};
+use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RpcMethod, Subject};
 use crate::api::{ApiOptions, grpc_status};
 use crate::replication::MigrationError;
 
@@ -131,7 +131,8 @@ impl Migration for MigrationService {
     }
 
     async fn verify(&self, request: Request<VerifyMigrationRequest>) -> Result<Response<Self::VerifyStream>, Status> {
-        let (call_record, _, _call) = self.verify.open_response_stream(LearnerPolicy::Rejected, request).await?;
+        let (call_record, _, _call) =
+            self.verify.open_response_stream(LearnerPolicy::Rejected, Subject::None, request).await?;
         let (migrator, permit) =
             (Arc::clone(self.context.migrator()), Arc::clone(&self.source_reads).try_acquire_owned());
         let work = move |job: Arc<Job<Update>>| async move {

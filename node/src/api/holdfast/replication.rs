@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 
 use super::job::{self, Job};
 use crate::api::call::shutdown::TerminationSignal;
-use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RequiredRole, RpcMethod};
+use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RequiredRole, RpcMethod, Subject};
 use crate::api::{ApiOptions, grpc_status};
 use crate::replication::{ReplicationError, Replicator};
 
@@ -135,7 +135,8 @@ impl Replication for ReplicationService {
         &self,
         request: Request<LostWritesRequest>,
     ) -> Result<Response<Self::LostWritesStream>, Status> {
-        let (call_record, _, _call) = self.lost_writes.open_response_stream(LearnerPolicy::Served, request).await?;
+        let (call_record, _, _call) =
+            self.lost_writes.open_response_stream(LearnerPolicy::Served, Subject::None, request).await?;
         let (replicator, permit) = (Arc::clone(&self.replicator), Arc::clone(&self.listing).try_acquire_owned());
         let work = move |job: Arc<Job<Update>>| async move {
             let _permit = permit.map_err(|_| grpc_status::overloaded())?;

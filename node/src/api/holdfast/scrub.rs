@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 
 use crate::api::ApiOptions;
 use crate::api::call::shutdown::TerminationSignal;
-use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RpcMethod};
+use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RpcMethod, Subject};
 use crate::api::wire::response_stream::streamed;
 use crate::repair::{Pace, ScrubPass, Scrubber};
 
@@ -78,7 +78,8 @@ impl Scrub for ScrubService {
     type RunStream = Pin<Box<dyn Stream<Item = Result<ScrubUpdate, Status>> + Send>>;
 
     async fn run(&self, request: Request<RunScrubRequest>) -> Result<Response<Self::RunStream>, Status> {
-        let (call_record, request, call) = self.run.open_response_stream(LearnerPolicy::Rejected, request).await?;
+        let (call_record, request, call) =
+            self.run.open_response_stream(LearnerPolicy::Rejected, Subject::None, request).await?;
         let (context, rpc, mut stopping) = (self.context.clone(), self.run.clone(), self.stopping.clone());
         let scrubber = Arc::clone(&self.scrubber);
         let stream = async_stream::stream! {

@@ -202,8 +202,7 @@ impl Archive {
 
     /// Call it before the keyring is listed, which a member writes before any timeline.
     async fn has_timeline(&self) -> Result<bool, ArchiveError> {
-        let dirs = self.attempts(OBJECT_TIMEOUT, || self.store().list_dirs("")).await;
-        Ok(dirs.map_err(|error| store_error("list", "timelines", &error))?.iter().any(|dir| Self::is_timeline(dir)))
+        Ok(!self.list_timelines(OBJECT_TIMEOUT).await?.is_empty())
     }
 
     /// Returns the keyring for writing, after all its copies are in the store.

@@ -211,3 +211,12 @@ async fn outdated_keyring_stops_retention() {
     let report = cluster.prune(Duration::ZERO).await;
     assert!(report.objects == 0 && report.kept_because.contains("outdated"), "{report:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn probe_of_doctor_is_not_confirmed_while_the_key_check_hangs() {
+    let archive = open(&Arc::new(MemoryObjectStore::default()), &[&Key::random()]);
+    let hanging = archive.keys().known.lock().await;
+    assert!(matches!(archive.has("doctor/1").await, Err(ArchiveError::Key(_))));
+    drop(hanging);
+    assert!(matches!(archive.has("doctor/1").await, Ok(false)));
+}

@@ -29,9 +29,7 @@ impl Archive {
     pub async fn has(&self, key: &str) -> Result<bool, ArchiveError> {
         if key.starts_with(PROBES) {
             let checked = rt::timeout(TIMEOUT, Box::pin(self.without_retries().check_encryption())).await;
-            if let Ok(Err(error @ ArchiveError::Key(_))) = checked {
-                return Err(error);
-            }
+            checked.map_err(|_elapsed| ArchiveError::Key(format!("key not checked: no answer in {TIMEOUT:?}")))??;
         }
         match within(TIMEOUT, self.store().get(&self.path(key))).await {
             Ok(_) => Ok(true),
