@@ -6,7 +6,7 @@
 #   SEED=1               `sim`: the first seed; without SEEDS, the only one
 #   TEST=                `test`, `sim`: only tests whose name contains this; SKIP= leaves tests of `sim` out
 #   MUTANT=              `mutants`: only these planted bugs, separated by commas
-#   RECORD=1             `sim`, `jepsen`, `corruption`, `mutants`: record the run in jepsen-style-tests/ledger
+#   RECORD=1             `sim`, `jepsen`, `corruption`, `mutants`, `soak`: record the run in jepsen-style-tests/ledger
 #   BENCH=...            `bench`: arguments for the load generator (`make bench BENCH=--help`); BENCH=zones, workloads
 #                        or kubernetes runs only that part; BENCH=large loads 10 million keys
 #   N=100000             `differential`: number of requests; SEED and N of a report reproduce a difference
@@ -27,7 +27,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help deps test-deps demo test test-long check fix sim sim-build mutants jepsen failover differential bench
-.PHONY: release fixture upgrade-test etcd-suites
+.PHONY: release fixture upgrade-test etcd-suites soak
 .PHONY: demo-migrate migrations robustness fuzz pgo dist install-test image helm-test console console-test docs site
 .PHONY: peers clientv3 kubernetes corruption model demo-restore demo-region archive regions examples semver reference
 
@@ -148,6 +148,12 @@ corruption: deps ## damage files of real members for MINUTES=5, check that they 
 	    $(bins)/jepsen corruption --minutes $(or $(MINUTES),5) --seed $(SEED) --record target/corruption.jsonl \
 	    $(if $(RECORD),--write $(ledger)/corruption.md) $(JEPSEN)
 
+# Optimized, because an unoptimized server needs a core for this load. The plot is target/soak/usage.svg.
+soak: deps ## run load, faults and maintenance for MINUTES=120, and check that memory, threads and disk stay flat
+	cargo build --release --workspace --bin holdfast --bin holdfastctl --bin jepsen
+	$(call record,SEED=$(SEED) MINUTES=$(or $(MINUTES),120)) \
+	    target/release/jepsen soak --minutes $(or $(MINUTES),120) --seed $(SEED)
+
 archive: deps ## test and measure the archive, on a directory and on SeaweedFS (S3) if `weed` is installed
 	cargo build --release --workspace --bins
 	deploy/compat/archive.sh
@@ -189,14 +195,18 @@ release: deps ## build all files of a release into target/artifacts; it names th
 	deploy/release.sh
 
 fixture: test-deps ## save a data directory and archives of this version, which later versions must open
+	@! git rev-parse --quiet --verify "refs/tags/v$$(cargo pkgid -p holdfast-node | sed 's/.*@//')" >/dev/null || \
+	    { echo "this version is released, so its fixture must not change: raise the version first"; exit 1; }
+	cargo build $(programs)
 	cargo test --workspace --test process save_fixture -- --ignored
 
 # In a target folder of its own, because its programs have the same names.
 upgrade-test: test-deps ## upgrade from the build of BASELINE under load, go back, and upgrade again
 	rm -rf target/baseline/source && mkdir -p target/baseline/source
-	git archive $(or $(BASELINE),$$(git describe --tags --abbrev=0 2>/dev/null || echo 77c8971)) | \
+	git archive $(or $(BASELINE),$$(git describe --tags --abbrev=0 HEAD^ 2>/dev/null || echo 77c8971)) | \
 	    tar -xm -C target/baseline/source
 	cd target/baseline/source && CARGO_TARGET_DIR=.. cargo build --locked --bin holdfast
+	cargo build $(programs)
 	HOLDFAST_OLD_BIN=$(CURDIR)/target/baseline/debug/holdfast \
 	    cargo test --workspace --test process earlier_build -- --ignored --nocapture
 

@@ -36,6 +36,24 @@ add() { # <directory> <binary>
     "$binary" completion fish >"$files/completion/fish/$2.fish"
 }
 
+# The licenses of what is linked in, which require their notices in each copy.
+notices() {
+    local crate version license folder
+    cargo tree --locked --package holdfast-node --package holdfast-ctl --edges normal,no-proc-macro --prefix none \
+        --format '{p} {l}' | sed -E '/^(holdfast|$)/d; s/ \(\*\)$//' | sort -u | while read -r crate version license; do
+        printf '\n==== %s %s: %s\n' "$crate" "$version" "$license"
+        folder=("${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"$crate-${version#v}")
+        # Deep enough for the C libraries in a crate, such as RocksDB.
+        (cd "${folder[0]}" && find . -maxdepth 4 -type f -iregex '.*/\(licen[cs]e\|copying\|notice\)[^/]*' -print0 |
+            sort -z | xargs -0 -r tail -v -n +1)
+    done
+    printf '\n==== The console\n'
+    cat node/console/dist/licenses.txt
+    printf '\n==== The GNU C and C++ libraries: LGPL-2.1-or-later, GPL-3.0-or-later WITH GCC-exception-3.1\n'
+    cat /usr/share/doc/libc6/copyright 2>/dev/null || true
+}
+notices >"$files/THIRD-PARTY-NOTICES"
+
 if [ "${PGO:-1}" = 0 ]; then
     build holdfast-node holdfast
 else

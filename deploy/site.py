@@ -36,6 +36,8 @@ def copy_page(page, pages, src):
             return f"[{link['text']}]({os.path.relpath(ROOT / 'toc.html', page.parent)})"
         if target in pages or target.suffix in IMAGES or not target.exists():
             return link[0]
+        if subprocess.run(["git", "check-ignore", "--quiet", target], cwd=ROOT).returncode == 0 or ".git" in target.parts:
+            sys.exit(f"{page}: link to a file that is not in the repository: {link['path']}")
         # Browsers download files of unknown types, and mdBook replaces ".md" anywhere in a link.
         plain = target.with_name(f"{target.name.removesuffix('.md')}.txt")
         copy(target, src / plain.relative_to(ROOT))

@@ -3,6 +3,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 permissions:
   contents: read
 concurrency:
@@ -21,3 +22,12 @@ jobs:
         with:
           name: logs
           path: target/test
+  files:
+    name: console and workflows
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v4
+      # The committed bundle is too dense for a review.
+      - run: make console && git diff --exit-code --stat
+      - run: go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12

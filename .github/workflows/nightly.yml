@@ -20,14 +20,21 @@ jobs:
           - { name: region-seeds, run: 'make sim TEST=region_faults SEED="$(date +%s)" SEEDS=100' }
           - { name: migration-seeds, run: 'make sim TEST=migration_faults SEED="$(date +%s)" SEEDS=100' }
           - { name: fuzz, run: make fuzz MINUTES=20 }
+          - { name: soak, run: make soak }
+          - { name: upgrade, run: make upgrade-test }
+          - { name: advisories, run: .ci/deps --check && cargo deny check advisories }
+          - { name: oldest-rust, run: .ci/deps && rustup default 1.88 && cargo check --workspace --locked }
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
       - uses: ./.github/actions/setup
       - run: ${{ matrix.run }}
-      - if: failure()
+      - if: failure() || matrix.name == 'soak'
         uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.name }}
           path: |
             target/test
             target/fuzz/findings
+            target/soak/usage.*

@@ -3,22 +3,43 @@ on:
   push:
     tags: ["v*"]
 permissions:
-  contents: write
+  contents: read
 jobs:
+  test:
+    uses: ./.github/workflows/ci.yml
   build:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:
       - uses: actions/checkout@v4
+      # Without the cache, which any earlier job could have changed.
       - uses: ./.github/actions/setup
+        with:
+          cache: "false"
       - name: Install the tools
         run: |
           sudo apt-get update -q
           sudo apt-get install -y -q busybox-static
           rustup component add llvm-tools
-          cargo install --locked cargo-deb cargo-cyclonedx mdbook
-      - run: make release TAG="$GITHUB_REF_NAME"
-      # A person publishes the draft.
-      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." target/artifacts/*
+          cargo install --locked cargo-deb@3.8.0 cargo-cyclonedx@0.5.10 mdbook@0.5.2
+      - run: .ci/deps --check && cargo deny check advisories
+      - run: TAG="$GITHUB_REF_NAME" make release
+      - uses: actions/upload-artifact@v4
+        with:
+          name: release
+          path: target/artifacts
+  # A job of its own, so that no build script runs with a token that can write. A person publishes the draft.
+  draft:
+    needs: [test, build]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." ./*
         env:
           GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}

@@ -48,4 +48,5 @@ for scenario in "${scenarios[@]}"; do
     esac
 done
 echo "$passed rounds passed, $failed failed; $undecided attempts were undecided"
-((passed > 0 && failed == 0))
+# A wrong history takes the validator longest, so many timeouts are a sign of one.
+((passed > 0 && failed == 0 && undecided * 5 <= passed))

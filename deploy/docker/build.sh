@@ -34,6 +34,8 @@ install "$busybox" "$root/bin/busybox"
 for applet in $("$busybox" --list | grep -vx busybox); do ln -s busybox "$root/bin/$applet"; done
 install -D -m 644 "$certificates" "$root$certificates"
 install -D -m 644 LICENSE "$root/usr/share/doc/holdfast/LICENSE"
+# `make dist` writes it. Other programs are not for distribution.
+[ ! -e "$bin/../THIRD-PARTY-NOTICES" ] || install -m 644 "$bin/../THIRD-PARTY-NOTICES" "$root/usr/share/doc/holdfast"
 for license in /usr/share/doc/{busybox-static,ca-certificates}/copyright; do
     [ ! -e "$license" ] || install -D -m 644 "$license" "$root$license"
 done

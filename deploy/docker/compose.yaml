@@ -2,6 +2,7 @@
 # All members run on one machine, so this only shows the configuration. In production, run each service in its zone.
 x-member: &member
   image: ${IMAGE:-holdfast:0.1.0}
+  pull_policy: never
   restart: on-failure
   stop_grace_period: 30s
 
@@ -43,6 +44,7 @@ services:
   # Creates the cluster at the first start, and does nothing at later ones.
   init:
     image: ${IMAGE:-holdfast:0.1.0}
+    pull_policy: never
     entrypoint: [holdfastctl]
     command: [--endpoints, "n1:2379,n2:2379,n3:2379", init, --timeout, 1m]
     depends_on: [n1, n2, n3]

@@ -14,7 +14,8 @@
 //!   differential    the same random requests to etcd and Holdfast, every response compared
 //!   failover        how long writes fail after a leader failure
 //!   corruption      whether members repair damaged files
-//!   bin/jepsen      `jepsen check`, `jepsen run`, `jepsen failover`, `jepsen corruption`
+//!   soak            whether members use ever more of a resource
+//!   bin/jepsen      `jepsen check`, `run`, `failover`, `corruption` and `soak`
 //!   tests/process   tests with real processes, one module for each subject
 //!   tests/sim       campaigns and scenarios in the simulator
 //! ```
@@ -34,5 +35,7 @@ pub mod failover;
 pub mod history;
 pub mod nemesis;
 pub mod report;
+#[cfg(not(madsim))]
+pub mod soak;
 pub mod testbed;
 pub mod workload;

@@ -61,6 +61,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use args::{Args, BenchCommand, BenchSetup, Cli};
 pub use error::BenchError;
+pub(crate) use host::disk_usage::allocated_bytes;
 pub(crate) use host::machine::{circumstances, load_average};
 pub(crate) use target::{etcd_version, etcds, numbers};
 

@@ -30,14 +30,12 @@ use record::CorruptionRecord;
 use round::{ClusterShape, Outcome, Testbed};
 use scenario::Scenario;
 use thiserror::Error;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::bench::document;
+use crate::testbed::process::block_on_until_signal;
 
 #[derive(Debug, Error)]
 pub enum CorruptionError {
-    #[error("runtime start failed: {0}")]
-    Runtime(#[source] std::io::Error),
     #[error("{path}: {source}", path = .path.display())]
     File { path: std::path::PathBuf, source: std::io::Error },
     #[error("invalid record: {path}: {source}", path = .path.display())]
@@ -51,27 +49,12 @@ pub enum CorruptionError {
 }
 
 pub fn main(args: &CorruptionArgs) -> ExitCode {
-    let run = || {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        runtime.map_err(CorruptionError::Runtime)?.block_on(until_signalled(args))
-    };
-    match run() {
+    match block_on_until_signal(run(args)).unwrap_or(Err(CorruptionError::Interrupted)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("jepsen corruption: {error}");
             ExitCode::FAILURE
         }
-    }
-}
-
-/// Cancellation kills the processes it started.
-async fn until_signalled(args: &CorruptionArgs) -> Result<(), CorruptionError> {
-    let mut terminate = signal(SignalKind::terminate()).map_err(CorruptionError::Runtime)?;
-    tokio::select! {
-        biased;
-        _ = tokio::signal::ctrl_c() => Err(CorruptionError::Interrupted),
-        _ = terminate.recv() => Err(CorruptionError::Interrupted),
-        done = run(args) => done,
     }
 }
 

@@ -33,14 +33,12 @@ pub use args::FailoverArgs;
 use std::process::ExitCode;
 
 use thiserror::Error;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::bench::document;
+use crate::testbed::process::block_on_until_signal;
 
 #[derive(Debug, Error)]
 pub enum FailoverError {
-    #[error("runtime start failed: {0}")]
-    Runtime(#[source] std::io::Error),
     #[error("not a working etcd: {program}; name its binary with --etcd", program = .0.display())]
     NoEtcd(std::path::PathBuf),
     #[error("{path}: {source}", path = .path.display())]
@@ -56,27 +54,12 @@ pub enum FailoverError {
 }
 
 pub fn main(args: &FailoverArgs) -> ExitCode {
-    let run = || {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        runtime.map_err(FailoverError::Runtime)?.block_on(until_signalled(args))
-    };
-    match run() {
+    match block_on_until_signal(measure(args)).unwrap_or(Err(FailoverError::Interrupted)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("jepsen failover: {error}");
             ExitCode::FAILURE
         }
-    }
-}
-
-/// Cancellation kills the processes it started.
-async fn until_signalled(args: &FailoverArgs) -> Result<(), FailoverError> {
-    let mut terminate = signal(SignalKind::terminate()).map_err(FailoverError::Runtime)?;
-    tokio::select! {
-        biased;
-        _ = tokio::signal::ctrl_c() => Err(FailoverError::Interrupted),
-        _ = terminate.recv() => Err(FailoverError::Interrupted),
-        done = measure(args) => done,
     }
 }
 

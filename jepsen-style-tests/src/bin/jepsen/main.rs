@@ -12,6 +12,8 @@ use clap::{Parser, Subcommand};
 use holdfast_jepsen::corruption::{self, CorruptionArgs};
 #[cfg(not(madsim))]
 use holdfast_jepsen::failover::{self, FailoverArgs};
+#[cfg(not(madsim))]
+use holdfast_jepsen::soak::{self, SoakArgs};
 
 #[derive(Parser)]
 #[command(name = "jepsen", about = "Checks recorded histories, runs fault campaigns, and measures failovers")]
@@ -29,6 +31,8 @@ enum Command {
     Failover(FailoverArgs),
     #[cfg(not(madsim))]
     Corruption(CorruptionArgs),
+    #[cfg(not(madsim))]
+    Soak(SoakArgs),
 }
 
 fn main() -> ExitCode {
@@ -40,5 +44,7 @@ fn main() -> ExitCode {
         Command::Failover(args) => failover::main(&args),
         #[cfg(not(madsim))]
         Command::Corruption(args) => corruption::main(&args),
+        #[cfg(not(madsim))]
+        Command::Soak(args) => soak::main(&args),
     }
 }

@@ -11,9 +11,8 @@ use clap::{ValueEnum, value_parser};
 use holdfast_jepsen::campaign;
 use holdfast_jepsen::nemesis::{FaultClass, FaultPlan, Scope};
 use holdfast_jepsen::report::Report;
-use holdfast_jepsen::testbed::process::{ProcessTestbed, Server, ServerBinary};
+use holdfast_jepsen::testbed::process::{ProcessTestbed, Server, ServerBinary, block_on_until_signal};
 use holdfast_jepsen::workload::WorkloadKind;
-use tokio::signal::unix::{SignalKind, signal};
 
 const VIOLATED: u8 = 1;
 const NOT_RUN: u8 = 2;
@@ -79,8 +78,6 @@ fn class(name: &str) -> Result<FaultClass, String> {
 
 #[derive(Debug, thiserror::Error)]
 enum RunError {
-    #[error("runtime start failed: {0}")]
-    Runtime(#[source] io::Error),
     #[error("{path}: {source}", path = .path.display())]
     File { path: PathBuf, source: io::Error },
     #[error("interrupted")]
@@ -89,25 +86,13 @@ enum RunError {
 
 impl Run {
     pub fn run(&self) -> ExitCode {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(RunError::Runtime);
-        match runtime.and_then(|runtime| runtime.block_on(self.until_signalled())) {
+        match block_on_until_signal(self.all()).unwrap_or(Err(RunError::Interrupted)) {
             Ok(0) => ExitCode::SUCCESS,
             Ok(_) => ExitCode::from(VIOLATED),
             Err(error) => {
                 eprintln!("jepsen run: {error}");
                 ExitCode::from(NOT_RUN)
             }
-        }
-    }
-
-    /// Cancellation kills the processes it started.
-    async fn until_signalled(&self) -> Result<usize, RunError> {
-        let mut terminate = signal(SignalKind::terminate()).map_err(RunError::Runtime)?;
-        tokio::select! {
-            biased;
-            _ = tokio::signal::ctrl_c() => Err(RunError::Interrupted),
-            _ = terminate.recv() => Err(RunError::Interrupted),
-            done = self.all() => done,
         }
     }
 

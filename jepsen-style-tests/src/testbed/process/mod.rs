@@ -53,5 +53,5 @@ pub use run::{CommandOutput, run};
 pub use skip::skip;
 pub use status_tool::{expect_first_alert, expect_status};
 pub use testbed::{ProcessTestbed, ServerBinary};
-pub use wait::{WAIT_TIMEOUT, until};
+pub use wait::{WAIT_TIMEOUT, block_on_until_signal, until};
 pub use write_log::{AckedWrite, Findings, KeyHistory, WriteLog};

@@ -152,6 +152,11 @@ impl ProcessCluster {
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number of KiB") * 1024
     }
 
+    pub fn open_descriptors(&self, index: NodeIndex) -> usize {
+        let descriptors = format!("/proc/{}/fd", self.nodes[index].pid().expect("the node runs"));
+        std::fs::read_dir(descriptors).expect("the descriptors are listed").count()
+    }
+
     /// The name and the nice value of each thread.
     pub fn nice_values(&self, index: NodeIndex) -> Vec<(String, i32)> {
         let threads = format!("/proc/{}/task", self.nodes[index].pid().expect("the node runs"));

@@ -1,7 +1,9 @@
-//! Polls a condition of another process, with a limit.
+//! Waits for a condition of another process, or for a signal.
 
 use std::future::Future;
 use std::time::{Duration, Instant};
+
+use tokio::signal::unix::{SignalKind, signal};
 
 /// For anything that should take a second or two; the machine may be busy.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,4 +30,20 @@ where
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     panic!("timeout: no {what} after {limit:?}: {reason}")
+}
+
+/// Runs `work` on a new runtime. After SIGINT or SIGTERM, drops it, which kills its processes, and returns `None`.
+///
+/// # Panics
+/// If the runtime does not start.
+pub fn block_on_until_signal<T>(work: impl Future<Output = T>) -> Option<T> {
+    tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
+        let mut terminate = signal(SignalKind::terminate()).expect("a handler for SIGTERM");
+        tokio::select! {
+            biased;
+            _ = tokio::signal::ctrl_c() => None,
+            _ = terminate.recv() => None,
+            done = work => Some(done),
+        }
+    })
 }

@@ -1,7 +1,7 @@
 //! What earlier versions have written still opens, and their members work beside those of this one.
 //!
-//! `tests/fixtures/<version>.tar.gz` has a killed member's `data` and its `archive`, in `plain` and in `encrypted`. The
-//! fixture of a released version never changes.
+//! `tests/fixtures/<version>.tar.gz` has a killed member's `data`, its `archive` and a `snapshot`, in `plain` and in
+//! `encrypted`. The fixture of a released version never changes.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,9 +16,9 @@ fn fixtures() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures")
 }
 
-/// The flags of the archive, for `serve` and for `restore`.
-fn key_flag(dir: &Path) -> Option<String> {
-    dir.ends_with("encrypted").then(|| format!("--archive-key-file={}/key", dir.display()))
+/// Appends the key, for an encrypted fixture. `flag` is that of the archive or of the snapshot.
+fn with_key(words: String, flag: &str, dir: &Path) -> String {
+    if dir.ends_with("encrypted") { format!("{words} {flag}={}/key", dir.display()) } else { words }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -28,7 +28,7 @@ async fn save_fixture() {
     for dir in KINDS.map(|kind| folder.path().join(kind)) {
         std::fs::create_dir_all(dir.join("archive")).unwrap();
         let mut spec = ProcessClusterSpec::holdfast(1).flag("--archive-url", dir.join("archive").display());
-        if key_flag(&dir).is_some() {
+        if dir.ends_with("encrypted") {
             std::fs::write(dir.join("key"), "0123456789abcdef".repeat(4)).unwrap();
             spec = spec.flag("--archive-key-file", dir.join("key").display());
         }
@@ -37,6 +37,8 @@ async fn save_fixture() {
         let before_base = ["put key first", "put gone 1", "del gone", "put leased 1 --lease 7a", "backup now"];
         let after = ["put key second", "limits set --prefix app/ --keys 7", "user add root:secret"];
         before_base.into_iter().chain(after).for_each(|words| expect(&ctl(&cluster, words), 0, &[]));
+        let save = format!("snapshot save {}/snapshot", dir.display());
+        expect(&ctl(&cluster, &with_key(save, "--encryption-key-file", &dir)), 0, &[]);
         archived(&cluster).await;
         expect(&ctl(&cluster, "put key not-archived"), 0, &[]);
         cluster.kill9(0);
@@ -59,23 +61,31 @@ async fn data_directories_and_archives_of_all_versions_open() {
         let words = format!("--extract --file {} --directory {} {kind}", file.display(), folder.path().display());
         expect(&run_words(Path::new("tar"), &words), 0, &[]);
         let dir = folder.path().join(kind);
-        let (mut killed, mut restored) =
-            [(); 2].map(|()| ProcessCluster::prepare(&ProcessClusterSpec::holdfast(1))).into();
+        let [mut killed, mut restored, mut imported] =
+            [(); 3].map(|()| ProcessCluster::prepare(&ProcessClusterSpec::holdfast(1)));
         killed.set_data_dir(0, dir.join("data"));
-        let (from, to) = (dir.join("archive"), restored.folder().display());
-        let restore = format!("restore --from {} --to revision 6 --keep-revisions --data-dir {to}", from.display());
-        let restore = [restore, format!("--members n1={}", restored.peer_url(0))].into_iter().chain(key_flag(&dir));
-        expect(&run_words(&holdfast_bin(), &restore.collect::<Vec<_>>().join(" ")), 0, &[]);
-        for (cluster, value) in [(&mut killed, "not-archived"), (&mut restored, "second")] {
+        let (from, to, url) = (dir.display(), restored.folder().display(), restored.peer_url(0));
+        let restore =
+            format!("restore --from {from}/archive --to latest --keep-revisions --data-dir {to} --members n1={url}");
+        expect(&run_words(&holdfast_bin(), &with_key(restore, "--archive-key-file", &dir)), 0, &[]);
+        let (to, url) = (imported.data_dir(0).display(), imported.peer_url(0));
+        let import = format!(
+            "snapshot restore {from}/snapshot --keep-revisions --data-dir {to} --name n1 --initial-cluster n1={url} \
+             --initial-advertise-peer-urls {url}"
+        );
+        expect(&run_words(&holdfast_bin(), &with_key(import, "--encryption-key-file", &dir)), 0, &[]);
+        for (cluster, value) in [(&mut killed, "not-archived"), (&mut restored, "second"), (&mut imported, "second")] {
             cluster.restart(0).await;
             expect(&ctl(cluster, "get key"), 0, &[value]);
             expect(&ctl(cluster, "get gone --rev 3"), 0, &["gone\n1"]);
-            expect(&ctl(cluster, "history key"), 0, &["+first", "127.0.0.1:"]);
             expect(&ctl(cluster, "lease timetolive 7a --keys"), 0, &["leased"]);
+            expect(&ctl(cluster, "limits list"), 0, &["app/"]);
+            expect(&ctl(cluster, "user list"), 0, &["root"]);
+        }
+        for cluster in [&killed, &restored] {
+            expect(&ctl(cluster, "history key"), 0, &["+first", "127.0.0.1:"]);
             expect(&ctl(cluster, "put key new"), 0, &[]);
         }
-        expect(&ctl(&killed, "limits list"), 0, &["app/"]);
-        expect(&ctl(&killed, "user list"), 0, &["root"]);
     }
 }
 
@@ -83,12 +93,14 @@ async fn data_directories_and_archives_of_all_versions_open() {
 #[ignore = "needs HOLDFAST_OLD_BIN: make upgrade-test"]
 async fn cluster_of_an_earlier_build_upgrades_under_load_and_goes_back() {
     let old = PathBuf::from(std::env::var_os("HOLDFAST_OLD_BIN").expect("HOLDFAST_OLD_BIN"));
-    let folder = tempfile::tempdir().unwrap();
+    assert!(std::fs::read(&old).unwrap() != std::fs::read(holdfast_bin()).unwrap(), "both builds are the same");
+    let (folder, archive) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let link = folder.path().join("holdfast");
     std::os::unix::fs::symlink(&old, &link).unwrap();
     // With snapshots, which members of both builds send to one another.
     let spec = ProcessClusterSpec::holdfast(3).program(link.clone()).flag("--snapshot-count", 100);
-    let mut cluster = ProcessCluster::start(&spec.flag("--snapshot-catchup-entries", 10)).await;
+    let spec = spec.flag("--snapshot-catchup-entries", 10).flag("--archive-url", archive.path().display());
+    let mut cluster = ProcessCluster::start(&spec).await;
     let load = Load::start(&cluster, "load/", 2, 100);
     for (round, program) in [holdfast_bin(), old, holdfast_bin()].into_iter().enumerate() {
         std::fs::remove_file(&link).and_then(|()| std::os::unix::fs::symlink(program, &link)).unwrap();
@@ -101,8 +113,13 @@ async fn cluster_of_an_earlier_build_upgrades_under_load_and_goes_back() {
             cluster.move_leader(node).await;
             expect(&ctl(&cluster, &format!("put round/{round}/{node} value --ttl 1h")), 0, &[]);
         }
+        // So each build reads the log and the bases that the other one has archived.
+        expect(&ctl(&cluster, "backup now"), 0, &[]);
+        expect(&ctl(&cluster, "backup verify --level replay"), 0, &[]);
     }
-    expect(&ctl(&cluster, "upgrade finish"), 0, &["feature level"]);
+    let finished = ctl(&cluster, "upgrade finish");
+    expect(&finished, 0, &["feature level"]);
+    print!("{}", finished.out());
     let found = load.stop().await.check(&cluster.client(), "load/").await;
     println!("{} writes failed, and {} have an unknown outcome", found.failed, found.unknown);
     assert_eq!((found.failed, found.unknown), (0, 0));
