@@ -95,6 +95,13 @@ impl Catalog {
         catalog
     }
 
+    /// Of the objects that retention may delete.
+    pub(super) fn prunable_keys(&self) -> BTreeSet<&str> {
+        let records = [&self.manifests, &self.prune_records, &self.drills, &self.ends].into_iter().flatten();
+        let objects = self.segments.iter().map(|entry| &entry.object).chain(self.files.values()).chain(records);
+        objects.map(|object| object.key.as_str()).collect()
+    }
+
     /// The segments that continue the log after `index` furthest, up to the first gap.
     pub(super) fn cover(&self, mut index: u64, excluded: &BTreeSet<String>) -> Vec<&SegmentEntry> {
         let mut rest = self.segments.iter().filter(|segment| !excluded.contains(&segment.object.key)).peekable();

@@ -43,6 +43,7 @@ pub(super) const OBJECT_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// One byte of a block stands for at most this many, so a small object cannot claim much memory.
 const LZ4_RATIO_MAX: usize = 255;
 const MAGIC: &[u8; 8] = b"HFARCH01";
+pub(super) const MISSING: &str = "missing";
 /// The object may be whole, and the keyring an outdated copy.
 pub(super) const UNKNOWN_DATA_KEY: &str = "its data key is not in the keyring";
 const ENCRYPTED_MAGIC: &[u8; 8] = b"HFARCH02";
@@ -263,7 +264,7 @@ impl Archive {
                 let damaged = move |detail| ArchiveError::damaged(&key, detail);
                 rt::spawn_blocking(move || take(decode(&decoding, &path, &stored).map_err(damaged)?)).await?
             }
-            Err(StoreError::NotFound) => Err(ArchiveError::damaged(&key, "missing")),
+            Err(StoreError::NotFound) => Err(ArchiveError::damaged(&key, MISSING)),
             Err(error) if is_store_up => Err(ArchiveError::damaged(&key, format!("unreadable: {error}"))),
             Err(error) => Err(store_error("get", &key, &error)),
         }

@@ -57,7 +57,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// With three bases, each followed by segments.
-    async fn new(timeline: &str, seed: u64, segments: usize) -> Self {
+    pub async fn new(timeline: &str, seed: u64, segments: usize) -> Self {
         let objects = Arc::new(MemoryObjectStore::default());
         Self::with(Archive::new(&ArchiveStore::without_key(objects.clone()), timeline), objects, seed, segments).await
     }

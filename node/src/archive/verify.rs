@@ -11,7 +11,7 @@ use holdfast_proto::v1::verify_archive_request::Level;
 use super::base::{DOWNLOADS_MAX, chunk_key};
 use super::error::split_damage;
 use super::log_reader::{LogReader, fetch};
-use super::objects::{BASES, DRILLS, numbers_in};
+use super::objects::{BASES, DRILLS, MISSING, numbers_in};
 use super::replay::Stop;
 use super::segment::is_fork;
 use super::state_hash::hash_state;
@@ -50,6 +50,19 @@ impl Verified {
             self.latest_problem.get_or_insert_with(|| problem.clone());
         }
         self.problems.push(problem);
+    }
+
+    /// Forgets the objects that were deleted between two listings, because retention may run during a verification.
+    /// Those that are still needed come back with the problems of the later listing.
+    pub fn forget_pruned(&mut self, earlier: &Catalog, later: &Catalog, of_later: Self) {
+        let deleted = &earlier.prunable_keys() - &later.prunable_keys();
+        let is_deleted = |problem: &str| {
+            problem.split_once(": ").is_some_and(|(key, detail)| detail == MISSING && deleted.contains(key))
+        };
+        self.problems.retain(|problem| !is_deleted(problem));
+        let known: BTreeSet<String> = self.problems.iter().cloned().collect();
+        self.problems.extend(of_later.problems.into_iter().filter(|problem| !known.contains(problem)));
+        self.latest_problem = self.latest_problem.take().or(of_later.latest_problem);
     }
 
     /// Finds what is missing, from the listing alone. Only the cluster knows whether the newest objects are gone:
@@ -273,4 +286,31 @@ async fn compare(
         verified.add(format!("{}: differs from the state restored from revision {from}", base.info.key), false);
     }
     Ok(is_equal)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::archive::tests::{Cluster, TIMELINE};
+
+    #[tokio::test]
+    async fn deletion_during_a_verification_is_damage_unless_it_is_by_retention() {
+        for is_chunk_lost in [false, true] {
+            let cluster = Cluster::new(TIMELINE, 6, 3).await;
+            let (earlier, mut verified) = (cluster.archive.catalog().await.unwrap(), Verified::default());
+            assert_eq!(cluster.prune(Duration::ZERO).await.bases, 2);
+            if is_chunk_lost {
+                let chunk = cluster.keys("/files/").remove(0);
+                cluster.objects.objects.lock().remove(&chunk);
+            }
+            cluster.archive.verify_checksums(&earlier, &mut verified, &Progress::default()).await.unwrap();
+            assert!(verified.problems.len() > 1);
+            let later = cluster.archive.catalog().await.unwrap();
+            verified.forget_pruned(&earlier, &later, Verified::of_listing(&later, 0, None));
+            assert_eq!(verified.problems.len(), usize::from(is_chunk_lost), "{:?}", verified.problems);
+            assert_eq!(verified.latest_problem.is_some(), is_chunk_lost);
+        }
+    }
 }

@@ -41,6 +41,10 @@ impl Archiver {
             let workspace = self.new_workspace();
             workspace.remove_after(archive.verify_replay(catalog, verified, &workspace, progress)).await?;
         }
+        if !verified.problems.is_empty() {
+            let later = self.inspect(&archive, progress).await?;
+            verified.forget_pruned(catalog, &later.catalog, later.verified);
+        }
         self.record_damage(&inspected);
         Ok(inspected.verified.report(level, &inspected.catalog, inspected.archived))
     }
