@@ -1,12 +1,14 @@
 //! The faults of a soak run, and the commands of its operator.
 
+use std::fs::{self, File};
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-use super::{MEMBERS, SURVIVOR};
+use super::{MEMBERS, RETENTION, SURVIVOR};
 use crate::testbed::process::{End, ProcessCluster, Rule, WAIT_TIMEOUT, holdfastctl_bin, run, until};
 
 /// The longer ones make the member catch up by a snapshot.
@@ -26,12 +28,41 @@ const COMMANDS: [&str; 11] = [
     "backup drill --report-dir OUT",
     "export soak/ring/1/",
 ];
+const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The exit code of a command that no member has accepted in time.
 const NOT_ACCEPTED: i32 = 2;
 
-/// Runs the command of this round, which must succeed, and returns it.
-pub async fn operate(cluster: &ProcessCluster, round: usize, out: &Path) -> Result<&'static str, String> {
+/// Prunes the archive, then runs the command of this round and returns it. Both must succeed.
+pub async fn operate(
+    cluster: &ProcessCluster,
+    round: usize,
+    archive: &Path,
+    out: &Path,
+) -> Result<&'static str, String> {
+    backdate(archive).map_err(|error| format!("{}: {error}", archive.display()))?;
     let command = COMMANDS[round % COMMANDS.len()];
+    run_command(cluster, round, "backup prune", out).await?;
+    run_command(cluster, round, command, out).await.map(|()| command)
+}
+
+/// Makes the objects beyond the retention a day older, because younger ones are never deleted.
+fn backdate(path: &Path) -> io::Result<()> {
+    let metadata = fs::metadata(path)?;
+    if metadata.is_dir() {
+        // Members may delete or rename a file meanwhile.
+        return fs::read_dir(path)?.try_for_each(|entry| match backdate(&entry?.path()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        });
+    }
+    let modified = metadata.modified()?;
+    if modified.elapsed().is_ok_and(|age| (RETENTION..DAY).contains(&age)) {
+        File::open(path)?.set_modified(modified - DAY)?;
+    }
+    Ok(())
+}
+
+async fn run_command(cluster: &ProcessCluster, round: usize, command: &str, out: &Path) -> Result<(), String> {
     let mut args = vec![format!("--endpoints={}", cluster.endpoint(round % MEMBERS))];
     args.extend(command.split(' ').map(|word| word.replace("OUT", &out.to_string_lossy())));
     let output = until(COMMAND_TIMEOUT + WAIT_TIMEOUT, command, || async {
@@ -39,7 +70,7 @@ pub async fn operate(cluster: &ProcessCluster, round: usize, out: &Path) -> Resu
         if output.code == Some(NOT_ACCEPTED) { Err(output.combined_output()) } else { Ok(output) }
     });
     match output.await {
-        output if output.code == Some(0) => Ok(command),
+        output if output.code == Some(0) => Ok(()),
         output => Err(format!("`{command}` failed: {}", output.combined_output())),
     }
 }

@@ -35,19 +35,18 @@ const MEMBERS: usize = 3;
 const SURVIVOR: NodeIndex = 0;
 const SAMPLES_PER_ROUND: usize = 4;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+const RETENTION: Duration = Duration::from_secs(6 * 60);
 /// With these, every cache, log and archive reaches its full size within 20 minutes.
-const FLAGS: [(&str, &str); 11] = [
+const FLAGS: [(&str, &str); 9] = [
     ("--max-memory-bytes", "256MiB"),
     ("--auto-compaction-retention", "2m"),
     ("--snapshot-count", "2000"),
     ("--snapshot-catchup-entries", "2000"),
     ("--scrub-interval", "5m"),
     ("--archive-base-interval", "3m"),
-    ("--archive-retention", "6m"),
     ("--archive-keep-weekly", "0"),
     ("--archive-keep-monthly", "0"),
     ("--drill-schedule", "5m"),
-    ("--log-level", "info"),
 ];
 
 /// Runs three members under mixed load and faults, and checks that their use of resources does not grow
@@ -86,6 +85,7 @@ async fn run(args: &SoakArgs) -> Result<(), String> {
     let spec = ProcessClusterSpec::holdfast(MEMBERS)
         .proxied_peers(args.seed)
         .flag("--archive-url", archive.display())
+        .flag("--archive-retention", format!("{}s", RETENTION.as_secs()))
         .flag("--archive-key-file", key_file.display());
     let spec = FLAGS.iter().fold(spec, |spec, (name, value)| spec.flag(name, value));
     let mut cluster = ProcessCluster::start(&spec).await;
@@ -113,7 +113,7 @@ async fn soak(args: &SoakArgs, cluster: &mut ProcessCluster, archive: &Path) -> 
         }
         write(&args.out.join("usage.tsv"), &usage.to_tsv())?;
         write(&args.out.join("usage.svg"), &plot::svg(&usage))?;
-        let command = faults::operate(cluster, rounds, &args.out).await?;
+        let command = faults::operate(cluster, rounds, archive, &args.out).await?;
         let fault = faults::inject(cluster, &mut rng).await;
         load.wait_progress().await?;
         rounds += 1;
