@@ -27,7 +27,7 @@ pub fn example(name: &str) -> Command {
     command(&program.expect("example not built; run `cargo build -p holdfast-client --examples`"))
 }
 
-pub fn assert_prints(example: &mut Command, expected: &str) {
+fn assert_prints(example: &mut Command, expected: &str) {
     let output = example.output().expect("the example starts");
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success() && out.contains(expected), "{:?}: {out}{err}", example.get_program());

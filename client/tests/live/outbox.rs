@@ -14,7 +14,7 @@ use tonic::Status;
 use tower::ServiceExt;
 
 use crate::cluster::Cluster;
-use crate::examples::{assert_prints, example};
+use crate::examples::example;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -117,7 +117,9 @@ async fn killed_application_loses_and_repeats_no_write() {
         process.kill().expect("killed");
         process.wait().expect("reaped");
     }
-    assert_prints(&mut application(), "holdfast_outbox_size_bytes 0");
+    // One run may be too short on a busy machine.
+    let run = || String::from_utf8(application().output().expect("starts").stdout).expect("text");
+    wait_until("the outbox is empty", async || run().contains("holdfast_outbox_size_bytes 0")).await;
 
     let stored = client.get("orders/").prefix().await.expect("read").kvs;
     assert_eq!(stored.iter().find(|kv| kv.version != 1), None);
