@@ -118,7 +118,11 @@ async fn killed_application_loses_and_repeats_no_write() {
         process.wait().expect("reaped");
     }
     // One run may be too short on a busy machine.
-    let run = || String::from_utf8(application().output().expect("starts").stdout).expect("text");
+    let run = || {
+        let output = application().output().expect("starts");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).expect("text")
+    };
     wait_until("the outbox is empty", async || run().contains("holdfast_outbox_size_bytes 0")).await;
 
     let stored = client.get("orders/").prefix().await.expect("read").kvs;
