@@ -13,7 +13,7 @@ use holdfast_client::{Client, Compare, Error, Options, Update};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::testbed::process::{ProcessCluster, WAIT_TIMEOUT};
@@ -128,7 +128,13 @@ impl MixedLoad {
 
     /// Ends the load, and checks that the cluster has the keys of all rings. Returns the totals.
     pub async fn stop(mut self) -> Result<String, String> {
-        self.tasks.shutdown().await;
+        self.tasks.abort_all();
+        // A task may have seen a violation since the last wait for progress.
+        while let Some(ended) = self.tasks.join_next().await {
+            if !ended.as_ref().is_err_and(JoinError::is_cancelled) {
+                return Err(ended.unwrap_or_else(|panic| panic.to_string()));
+            }
+        }
         for writer in 0..WRITERS {
             let next = self.worker.succeeded(Task::Write(writer));
             // The write that was under way may have deleted the oldest key.
