@@ -163,9 +163,12 @@ fn key_of(writer: usize, number: u64) -> String {
 }
 
 /// Incompressible, and 2 KiB on average: most values have 1 KiB, and one in 16 has 16 KiB.
-fn value_of(number: u64) -> Vec<u8> {
+///
+/// Writers share no values. Otherwise these would compress while the writers keep in step, and the archive would seem
+/// to grow as faults set them apart.
+fn value_of(writer: usize, number: u64) -> Vec<u8> {
     let mut value = vec![0; if number.is_multiple_of(16) { 16 * 1024 } else { 1024 }];
-    StdRng::seed_from_u64(number).fill_bytes(&mut value);
+    StdRng::seed_from_u64(number * WRITERS as u64 + writer as u64).fill_bytes(&mut value);
     value
 }
 
@@ -217,12 +220,12 @@ impl Worker {
     }
 
     async fn write(&self, writer: usize, number: u64, is_retry: bool) -> Result<(), Failure> {
-        let mut txn = self.client.txn().then(self.client.put(key_of(writer, number), value_of(number)));
+        let mut txn = self.client.txn().then(self.client.put(key_of(writer, number), value_of(writer, number)));
         if let Some(oldest) = number.checked_sub(RING_KEYS) {
             txn = txn.then(self.client.delete(key_of(writer, oldest)));
             // The earlier attempt may have deleted it.
             if !is_retry {
-                txn = txn.when(Compare::value(key_of(writer, oldest)).equal(value_of(oldest)));
+                txn = txn.when(Compare::value(key_of(writer, oldest)).equal(value_of(writer, oldest)));
             }
         }
         if txn.await?.succeeded { Ok(()) } else { Err(lost(&key_of(writer, number - RING_KEYS))) }
@@ -231,7 +234,7 @@ impl Worker {
     async fn expect_key(&self, writer: usize, number: u64) -> Result<(), Failure> {
         let key = key_of(writer, number);
         match self.client.get(key.as_str()).await?.kvs.first() {
-            Some(kv) if kv.value == value_of(number) => Ok(()),
+            Some(kv) if kv.value == value_of(writer, number) => Ok(()),
             _ => Err(lost(&key)),
         }
     }
@@ -256,5 +259,18 @@ impl Worker {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn no_two_keys_have_the_same_value() {
+        let values = (0..WRITERS).flat_map(|writer| (0..20).map(move |number| value_of(writer, number)));
+        assert_eq!(values.collect::<BTreeSet<_>>().len(), WRITERS * 20);
     }
 }
