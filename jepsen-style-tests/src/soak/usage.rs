@@ -66,8 +66,9 @@ impl Usage {
     }
 }
 
-/// The lower quartiles of the middle and the last third of a series: what stays in use between drills, snapshots and
-/// merges. A leak raises them. Medians would depend on chance, because a pool keeps its idle threads half of the time.
+/// The 10th percentiles of the middle and the last third of a series: what stays in use between drills, snapshots and
+/// merges. A leak raises them. Medians would depend on chance: the archive's pool has 15 idle threads for 10 to 80 % of
+/// the time.
 pub struct Trend {
     name: String,
     middle: f64,
@@ -79,7 +80,7 @@ impl Trend {
         let third = series.values.len() / 3;
         let (earlier, last) = series.values.split_at(series.values.len() - third);
         let name = format!("{:<22} {:<8}", series.resource, series.owner);
-        Self { name, middle: lower_quartile(&earlier[earlier.len() - third..]), last: lower_quartile(last) }
+        Self { name, middle: floor(&earlier[earlier.len() - third..]), last: floor(last) }
     }
 
     pub fn is_flat(&self) -> bool {
@@ -94,10 +95,10 @@ impl fmt::Display for Trend {
     }
 }
 
-fn lower_quartile(values: &[f64]) -> f64 {
+fn floor(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
-    sorted[sorted.len() / 4]
+    sorted[sorted.len() / 10]
 }
 
 #[cfg(test)]
@@ -116,8 +117,8 @@ mod tests {
         assert!(is_flat(|minute| minute.min(30) * 10), "a cache that fills");
         assert!(is_flat(|minute| 200 + minute % 10 * 10), "cycles");
         assert!(is_flat(|minute| if minute == 110 { 900 } else { 200 }), "a peak");
-        let pool = |minute: u32| if minute % 10 < 2 + minute / 40 * 2 { 15 } else { 0 };
-        assert!(is_flat(|minute| 45 + pool(minute)), "a pool that is full for 4, then 6 of 10 minutes");
+        let pool = |minute: u32| if minute % 10 < minute / 40 * 4 { 15 } else { 0 };
+        assert!(is_flat(|minute| 45 + pool(minute)), "a pool that is full for 4, then 8 of 10 minutes");
         assert!(!is_flat(|minute| 45 + pool(minute) + minute / 4), "a leak below a pool");
     }
 }
