@@ -27,6 +27,15 @@ const (
 var disturbances = regexp.MustCompile(`^(` + cacheLists +
 	`|apiserver_terminated_watchers_total|etcd_request_errors_total|apiserver_request_total\{code="(429|5..)")`)
 
+var listErrors = regexp.MustCompile(`^etcd_request_errors_total\{(group=".*"),operation="list",(resource=".*")\}$`)
+
+// failedCacheChecks returns the series that counts the errors in a series of listErrors which disturb no client. From
+// its fifth minute on, an API server compares each cache with a list at the cache's revision. That of an idle resource
+// is often compacted, because this test compacts every 30 s.
+func failedCacheChecks(series string) string {
+	return listErrors.ReplaceAllString(series, `apiserver_storage_consistency_checks_total{$1,$2,status="error"}`)
+}
+
 // checkMetrics checks that an API server has not been disturbed since its start.
 func (m *migration) checkMetrics(ctx context.Context, server int) error {
 	metrics, err := m.servers[server].Metrics(ctx)
@@ -35,9 +44,14 @@ func (m *migration) checkMetrics(ctx context.Context, server int) error {
 	}
 	var grown []string
 	hasCacheLists := false
-	for series, value := range metrics {
+	growthOf := func(series string) float64 { return metrics[series] - m.baselines[server][series] }
+	for series := range metrics {
 		hasCacheLists = hasCacheLists || strings.HasPrefix(series, cacheLists)
-		if growth := value - m.baselines[server][series]; growth > 0 && disturbances.MatchString(series) {
+		growth := growthOf(series)
+		if listErrors.MatchString(series) {
+			growth -= growthOf(failedCacheChecks(series))
+		}
+		if growth > 0 && disturbances.MatchString(series) {
 			grown = append(grown, fmt.Sprintf("%s +%.0f", series, growth))
 		}
 	}
