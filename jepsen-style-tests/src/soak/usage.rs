@@ -80,7 +80,7 @@ impl Trend {
         let third = series.values.len() / 3;
         let (earlier, last) = series.values.split_at(series.values.len() - third);
         let name = format!("{:<22} {:<8}", series.resource, series.owner);
-        Self { name, middle: floor(&earlier[earlier.len() - third..]), last: floor(last) }
+        Self { name, middle: percentile_10(&earlier[earlier.len() - third..]), last: percentile_10(last) }
     }
 
     pub fn is_flat(&self) -> bool {
@@ -95,7 +95,7 @@ impl fmt::Display for Trend {
     }
 }
 
-fn floor(values: &[f64]) -> f64 {
+fn percentile_10(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     sorted[sorted.len() / 10]

@@ -29,9 +29,9 @@ var disturbances = regexp.MustCompile(`^(` + cacheLists +
 
 var listErrors = regexp.MustCompile(`^etcd_request_errors_total\{(group=".*"),operation="list",(resource=".*")\}$`)
 
-// failedCacheChecks returns the series that counts the errors in a series of listErrors which disturb no client. From
-// its fifth minute on, an API server compares each cache with a list at the cache's revision. That of an idle resource
-// is often compacted, because this test compacts every 30 s.
+// failedCacheChecks takes a series of listErrors, and returns the series of the failed cache checks of its resource.
+// These count as list errors too, but disturb no client. After five minutes, an API server compares each cache with a
+// list at the cache's revision. This test compacts every 30 s, so for an idle resource that revision is often gone.
 func failedCacheChecks(series string) string {
 	return listErrors.ReplaceAllString(series, `apiserver_storage_consistency_checks_total{$1,$2,status="error"}`)
 }
