@@ -56,18 +56,23 @@ async fn members_know_one_another_by_uri_in_both_directions() {
         add_flag(&mut cluster, node, "peer-key-file", &own.key);
         add_flag(&mut cluster, node, "peer-trusted-ca-file", &fixture.authority.file());
         cluster.add_flag(node, "--peer-cert-allowed-uri=spiffe://example.org/holdfast/*");
-        cluster.spawn(node);
     }
-    // As a server and as a client.
-    for words in ["rejected connection", "peer unreachable"] {
-        for reason in ["holdfast-app/n4", "UnknownIssuer"] {
+    cluster.spawn(0);
+    // One at a time: a port logs one rejection a second, and the retries of one member could hide those of the other.
+    for (stranger, reason) in [(3, "holdfast-app/n4"), (4, "UnknownIssuer")] {
+        cluster.spawn(stranger);
+        // As a server and as a client.
+        for words in ["rejected connection", "peer tls handshake failed"] {
             until(WAIT_TIMEOUT, "log line", || async {
                 let log = cluster.log_text(0);
                 if log.lines().any(|line| line.contains(words) && line.contains(reason)) { Ok(()) } else { Err(log) }
             })
             .await;
         }
+        cluster.kill9(stranger);
     }
+    (1..cluster.len()).for_each(|node| cluster.spawn(node));
     let client = Client::connect([cluster.endpoint(0)], Options::default()).expect("options");
-    client.put("key", "value").await.expect("three of five are a quorum");
+    let write = || async { client.put("key", "value").await.map_err(|error| error.to_string()) };
+    until(WAIT_TIMEOUT, "write by three of five members", write).await;
 }
