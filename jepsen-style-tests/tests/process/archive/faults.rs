@@ -105,7 +105,7 @@ async fn damaged_archive_is_reported_and_gets_a_new_base() {
     expect(&restore("revision:16"), 0, &["Restored revision 16,"]);
 
     // An empty directory replaces one that was away. No listing is needed to find that.
-    std::fs::remove_dir_all(store.dir()).unwrap();
+    std::fs::rename(store.dir(), store.folder.path().join("lost")).unwrap();
     write(&cluster, 1, "fourth").await;
     cluster.wait_for_log(0, "archive upload failed").await;
     std::fs::create_dir(store.dir()).unwrap();
