@@ -100,6 +100,22 @@ async fn empty_cluster_beside_earlier_data_needs_a_confirmation() {
     expect(&serve(&cluster, &[]), 1, &["cannot be read"]);
 }
 
+/// The directory beside its own may be that of another member, which is being created or emptied at that moment.
+#[tokio::test(flavor = "multi_thread")]
+async fn search_for_earlier_data_repairs_nothing() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
+    cluster.kill9(0);
+    let beside = cluster.data_dir(0).with_extension("old");
+    std::fs::rename(cluster.data_dir(0), &beside).unwrap();
+    for file in ["IDENTITY", "IDENTITY.copy"].map(|name| beside.join(name)) {
+        let content = std::fs::read(&file).unwrap();
+        std::fs::remove_file(&file).unwrap();
+        expect(&serve(&cluster, &[]), 1, &["earlier data found", ".old is a data directory"]);
+        assert!(!file.exists(), "{} was written", file.display());
+        std::fs::write(&file, content).unwrap();
+    }
+}
+
 /// The others have begun a new cluster without it.
 #[tokio::test(flavor = "multi_thread")]
 async fn member_whose_directory_was_moved_away_joins_its_running_cluster() {

@@ -125,6 +125,7 @@ async fn archive_sign(settings: &Settings, io: &Io) -> Option<(String, String)> 
 }
 
 /// Returns the directories that show a wrong path, and those that were moved away. Passes over what cannot be read.
+/// Writes nothing, because these directories may be those of other members.
 fn data_dirs_near(disk: &dyn Disk, settings: &Settings) -> (Vec<PathBuf>, Vec<PathBuf>) {
     let dir = settings.data_dir.as_path();
     let entries = |dir: &Path| -> Vec<PathBuf> {
@@ -155,7 +156,7 @@ fn is_restored_for(disk: &dyn Disk, other: &Path, settings: &Settings) -> bool {
 /// For `data` and the member `n1`, `data.old` counts in any cluster, as a restore changes the cluster's id. `data-old`
 /// and `n1` count in the cluster of these settings, which may be any with `--join`.
 fn is_moved(disk: &dyn Disk, other: &Path, settings: &Settings) -> bool {
-    let Ok(Some(found)) = NodeIdentity::load(disk, other) else { return false };
+    let Some(found) = NodeIdentity::peek(disk, other) else { return false };
     let path = other.to_string_lossy();
     let suffix = path.strip_prefix(&*settings.data_dir.to_string_lossy());
     let is_same_cluster =

@@ -20,7 +20,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use holdfast_base::codec::checksum::{CHECKSUM_BYTES, append_checksum, strip_checksum};
-use holdfast_base::env::{Disk, OpenMode, exists_either, read_either, replace_twice};
+use holdfast_base::env::{Disk, OpenMode, exists_either, peek_either, read_either, replace_twice};
 use holdfast_base::types::{ClusterId, MemberId};
 
 const FILE: &str = "IDENTITY";
@@ -101,7 +101,12 @@ impl NodeIdentity {
         exists_either(disk, &data_dir.join(FILE))
     }
 
-    /// Reads the identity, if it has been determined.
+    /// Reads the identity of a directory that this process has not locked. `None` if it has no valid one.
+    pub fn peek(disk: &dyn Disk, data_dir: &Path) -> Option<Self> {
+        peek_either(disk, &data_dir.join(FILE), FILE_BYTES_MAX, Self::decode_known)
+    }
+
+    /// Reads the identity, if it has been determined. Restores a damaged file from its copy.
     pub fn load(disk: &dyn Disk, data_dir: &Path) -> Result<Option<Self>, IdentityError> {
         let path = data_dir.join(FILE);
         let decode = |bytes: &[u8]| match Self::decode(bytes) {

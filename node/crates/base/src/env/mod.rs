@@ -30,6 +30,6 @@ pub use halt::Halt;
 pub use output::{Output, Priority, flush_outputs, lines_lost};
 pub use real::{RealDisk, disable_huge_pages, exit_now, make_files_private, restart_now};
 pub use scratch::ScratchDisk;
-pub use stored_twice::{exists_either, read_either, replace_twice};
+pub use stored_twice::{exists_either, peek_either, read_either, replace_twice};
 
 pub use crate::{mutant_active, sometimes};

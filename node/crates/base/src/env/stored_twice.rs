@@ -26,6 +26,8 @@ pub fn exists_either(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
 
 /// Reads the file, or its copy if `decode` rejects the file or it is missing, and then restores the other one. `None`
 /// if neither exists. If neither is valid, returns the file's error.
+///
+/// It writes, so the caller must hold the lock of the directory. [`peek_either`] needs none.
 pub fn read_either<T, E>(
     disk: &dyn Disk,
     path: &Path,
@@ -48,6 +50,14 @@ pub fn read_either<T, E>(
         Ok(None) => Ok(restore_from(disk, path, copy, &decode)),
         Err(error) => restore_from(disk, path, copy, &decode).map(Some).ok_or(error),
     }
+}
+
+/// Reads the file or its copy, and restores neither. `None` if neither is readable and valid.
+///
+/// For the directory of another process, where one of the two is also missing while they are created or removed.
+pub fn peek_either<T>(disk: &dyn Disk, path: &Path, bytes_max: u64, decode: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
+    let valid = |read: io::Result<Option<Vec<u8>>>| decode(&read.ok()??);
+    valid(read_file_if_exists(disk, path, bytes_max)).or_else(|| valid(read_copy(disk, path, bytes_max)))
 }
 
 /// `None` if there is no valid copy.
