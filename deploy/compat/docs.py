@@ -8,6 +8,7 @@ The README and the tutorial are run as written, on `holdfast dev`. Excerpts of p
 import contextlib
 import json
 import os
+import random
 import re
 import shutil
 import signal
@@ -27,6 +28,8 @@ TUTORIALS = ("README.md", "docs/start/tutorial.md")
 # Each Rust, Go or Python block of these pages follows a link to its program. examples.sh runs the programs.
 GUIDES = ("docs/start/applications.md",)
 DEV_PORT, DEV_PORT_STEP = 2379, 10_000
+# Each is used once. They are below those of outgoing connections, which could take a port before its member listens.
+PORTS = iter(random.sample(range(24_000, 32_000), 8_000))
 # install.sh runs the commands that need the package or systemd, and the tests of the archive those of restores.
 # Those that need containers are not run.
 RUN = re.compile(r"(target/debug/)?holdfast(ctl)? |(grp)?curl |df |deploy/dev-ca|etcdctl (put|get|watch|endpoint)")
@@ -42,8 +45,10 @@ EXIT_CODES = {
 
 
 def free_url():
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return f"http://127.0.0.1:{server.getsockname()[1]}"
+    for port in PORTS:
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            return f"http://127.0.0.1:{port}"
+    raise OSError("no free ports")
 
 
 def free_dev_port():
@@ -109,6 +114,11 @@ class Cluster:
         time.sleep(2)
         self.written_at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         time.sleep(1)
+        for number, member in enumerate(self.members):
+            assert member.poll() is None, f"a member has ended: {self.log(number).read_text()[-1500:]}"
+
+    def log(self, number):
+        return self.folder / f"n{number + 1}.log"
 
     def start(self, number):
         flags = {
@@ -124,7 +134,8 @@ class Cluster:
             "max-learners": 9,
         }
         args = [BIN / "holdfast", "serve", *(f"--{name}={value}" for name, value in flags.items())]
-        member = self.stack.enter_context(subprocess.Popen(args, cwd=self.folder, stderr=subprocess.DEVNULL))
+        with self.log(number).open("a") as log:
+            member = self.stack.enter_context(subprocess.Popen(args, cwd=self.folder, stderr=log))
         self.stack.callback(member.kill)
         return member
 
