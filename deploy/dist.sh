@@ -12,7 +12,7 @@ mkdir -p "$files"/{bin,man,completion/{bash,zsh,fish}}
 # RocksDB's crate links the C++ library by name. The linker takes the static one if it finds no other beside it.
 mkdir -p target/static
 ln -sf "$(cc -print-file-name=libstdc++.a)" target/static/
-cc -c -fPIE -o target/static/lookup.o deploy/static-lookup.c
+cc -std=gnu23 -c -fPIE -o target/static/lookup.o deploy/static-lookup.c
 
 # Only the last crate gets these flags, so that the libraries of other builds are reused.
 readonly static=(-C target-feature=+crt-static -L native=target/static -C link-arg=target/static/lookup.o)

@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 void __llvm_profile_set_filename(const char *name);
-int __llvm_profile_write_file(void);
+int __llvm_profile_write_file();
 
 static void *write_counters(void *folder) {
     char partial[PATH_MAX], complete[PATH_MAX];
@@ -23,10 +23,10 @@ static void *write_counters(void *folder) {
     }
 }
 
-__attribute__((constructor)) static void start_writer(void) {
+[[gnu::constructor]] static void start_writer() {
     char *folder = getenv("PGO_COUNTERS");
     pthread_t thread;
-    if (folder != NULL) {
-        pthread_create(&thread, NULL, write_counters, folder);
+    if (folder != nullptr) {
+        pthread_create(&thread, nullptr, write_counters, folder);
     }
 }

@@ -2,4 +2,4 @@
  * sources in nsswitch.conf it would load libraries of the machine's own glibc, and crash. */
 #include <nss.h>
 
-__attribute__((constructor)) static void configure_lookup(void) { __nss_configure_lookup("hosts", "files dns"); }
+[[gnu::constructor]] static void configure_lookup() { __nss_configure_lookup("hosts", "files dns"); }

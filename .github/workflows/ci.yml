@@ -14,11 +14,11 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 70
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: ./.github/actions/setup
       - run: .ci/run
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: logs
           path: target/test
@@ -27,7 +27,15 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
+      - uses: actions/setup-node@v7
+        with:
+          node-version-file: node/console/package.json
+          package-manager-cache: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.27"
+          cache: false
       # The committed bundle is too dense for a review.
       - run: make console && git diff --exit-code --stat
       - run: go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12

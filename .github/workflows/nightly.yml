@@ -23,15 +23,14 @@ jobs:
           - { name: soak, run: make soak }
           - { name: upgrade, run: make upgrade-test }
           - { name: advisories, run: .ci/deps --check && cargo deny check advisories }
-          - { name: oldest-rust, run: .ci/deps && rustup default 1.88 && cargo check --workspace --locked }
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
       - uses: ./.github/actions/setup
       - run: ${{ matrix.run }}
       - if: failure() || matrix.name == 'soak'
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.name }}
           path: |

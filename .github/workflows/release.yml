@@ -11,20 +11,25 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       # Without the cache, which any earlier job could have changed.
       - uses: ./.github/actions/setup
         with:
           cache: "false"
+      - uses: actions/setup-node@v7
+        with:
+          node-version-file: node/console/package.json
+          package-manager-cache: false
+      - uses: actions/setup-python@v7
       - name: Install the tools
         run: |
           sudo apt-get update -q
           sudo apt-get install -y -q busybox-static
           rustup component add llvm-tools
-          cargo install --locked cargo-deb@3.8.0 cargo-cyclonedx@0.5.10 mdbook@0.5.2
+          cargo install --locked cargo-deb@3.8.0 cargo-cyclonedx@0.5.10 mdbook@0.5.4
       - run: .ci/deps --check && cargo deny check advisories
       - run: TAG="$GITHUB_REF_NAME" make release
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release
           path: target/artifacts
@@ -36,7 +41,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: release
       - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." ./*

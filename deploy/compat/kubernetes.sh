@@ -14,8 +14,7 @@
 #   COMPAT_DIR=target/compat             folder for programs and logs; kept for the next run
 #   KUBERNETES_DIR=                      folder with the programs of Kubernetes, like the `bin` of conda-forge's
 #                                        kubernetes-server and kubernetes-client; default: build those of go/k8s/go.mod
-#   APISERVER=v0.38.0                    `storage`: version of k8s.io/apiserver, instead of that in go/k8s/go.mod; if it
-#                                        needs a newer Go, also set GOTOOLCHAIN=go1.27.3
+#   APISERVER=v0.38.0                    `storage`: version of k8s.io/apiserver, instead of that in go/k8s/go.mod
 #   TESTS=TestWatch                      `storage`: only tests whose name matches this
 #   OBJECTS=50000                        `objects`, `migration`: number of custom resources
 #   PODS=900                             `pods`: size of the deployment

@@ -173,19 +173,19 @@ aetcd() {
 }
 
 gateway_clients() {
-    venv gateway etcd3gw==2.7.0 tooz==9.1.0 pytest testtools fixtures oslotest testscenarios futurist ddt pifpaf \
+    venv gateway etcd3gw==2.8.0 tooz==9.2.0 pytest testtools fixtures oslotest testscenarios futurist ddt pifpaf \
         setuptools sysv_ipc pymemcache redis kazoo PyMySQL psycopg2-binary zake kubernetes
 }
 
 etcd3gw() {
-    gateway_clients && source_of etcd3gw 2.7.0 || { skip "etcd3gw cannot be installed"; return; }
-    suite etcd3gw pifpaf_pytest SERVER gateway "$dir/etcd3gw-2.7.0" TOOZ_TEST -- etcd3gw/tests
+    gateway_clients && source_of etcd3gw 2.8.0 || { skip "etcd3gw cannot be installed"; return; }
+    suite etcd3gw pifpaf_pytest SERVER gateway "$dir/etcd3gw-2.8.0" TOOZ_TEST -- etcd3gw/tests
 }
 
 tooz() {
-    gateway_clients && source_of tooz 9.1.0 || { skip "tooz cannot be installed"; return; }
+    gateway_clients && source_of tooz 9.2.0 || { skip "tooz cannot be installed"; return; }
     export TOOZ_TEST_ETCD3GW=1
-    suite tooz pifpaf_pytest SERVER gateway "$dir/tooz-9.1.0" TOOZ_TEST -- \
+    suite tooz pifpaf_pytest SERVER gateway "$dir/tooz-9.2.0" TOOZ_TEST -- \
         tooz/tests/test_coordination.py tooz/tests/test_partitioner.py tooz/tests/drivers/test_etcd3gw.py
     unset TOOZ_TEST_ETCD3GW
 }

@@ -11,9 +11,9 @@
 
 use std::fmt;
 
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
-use ring::rand::SystemRandom;
-use ring::{hkdf, hmac};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::{hkdf, hmac};
 
 const KEY_BYTES: usize = 32;
 const SALT_BYTES: usize = 32;
@@ -46,7 +46,7 @@ impl fmt::Debug for Key {
 
 fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    ring::rand::SecureRandom::fill(&SystemRandom::new(), &mut bytes).expect("the system has random numbers");
+    aws_lc_rs::rand::SecureRandom::fill(&SystemRandom::new(), &mut bytes).expect("the system has random numbers");
     bytes
 }
 

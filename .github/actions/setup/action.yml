@@ -1,5 +1,5 @@
 name: Setup
-description: Frees disk space, selects the compiler, and restores the compiled RocksDB
+description: Frees disk space, selects the compilers, and restores the compiled RocksDB
 inputs:
   cache:
     description: Whether to use what earlier jobs have compiled
@@ -11,10 +11,13 @@ runs:
     - run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet /opt/ghc /usr/local/.ghcup
       shell: bash
     # A fixed version, because a new lint would fail every change.
-    - run: rustup default 1.95.0
+    - run: rustup default 1.100.1
+      shell: bash
+    # The runner's default GCC does not know C23.
+    - run: sudo ln -s /usr/bin/gcc-14 /usr/local/bin/cc
       shell: bash
     - if: inputs.cache == 'true'
-      uses: actions/cache@v4
+      uses: actions/cache@v5
       with:
         path: ~/.cache/ccache
         key: ccache-${{ runner.arch }}-${{ hashFiles('Cargo.lock', '.cargo/*') }}

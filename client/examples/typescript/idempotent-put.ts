@@ -47,7 +47,4 @@ async function main(endpoints: string): Promise<void> {
   }
 }
 
-main(process.argv[2] ?? '127.0.0.1:2379').catch((error) => {
-  console.error(error);
-  process.exitCode = 1;
-});
+await main(process.argv[2] ?? '127.0.0.1:2379');

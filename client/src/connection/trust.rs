@@ -109,7 +109,7 @@ mod tests {
     use std::time::Duration;
 
     use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd};
-    use rustls::crypto::ring;
+    use rustls::crypto::aws_lc_rs;
 
     use super::*;
 
@@ -131,7 +131,7 @@ mod tests {
     ) -> Result<(), Error> {
         let mut roots = RootCertStore::empty();
         roots.add(trusted.clone()).expect("an authority");
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(aws_lc_rs::default_provider());
         let verifier = server_verifier(roots, vec![trusted.clone()], &provider).expect("a verifier");
         let day = u64::try_from(date_time_ymd(year, 6, 1).unix_timestamp()).expect("after 1970");
         let now = UnixTime::since_unix_epoch(Duration::from_secs(day));

@@ -36,10 +36,10 @@ fn server() -> Vec<PathBuf> {
     }
 }
 
-/// A binary of the workspace, if it was built: target/debug/deps/live-0123 -> target/debug/holdfast
+/// A binary of the workspace, if it was built: target/debug/build/<package>/<hash>/out/live -> target/debug/holdfast
 pub fn built(program: &str) -> Option<PathBuf> {
     let this_test = std::env::current_exe().expect("a running test has a file");
-    this_test.ancestors().nth(2).map(|folder| folder.join(program)).filter(|file| file.is_file())
+    this_test.ancestors().nth(5).map(|folder| folder.join(program)).filter(|file| file.is_file())
 }
 
 /// On a loopback address of this process, so that parallel tests do not take the port before the server binds it.

@@ -73,11 +73,11 @@ fn damage(objects: &mut Objects, input: &mut Input<'_>) {
         }
         _ => {
             let block = stored.get(MAGIC_BYTES + 4..).unwrap_or_default();
-            let mut content = lz4_flex::decompress(block, 1 << 16).unwrap_or_default();
+            let mut content = lz4_flex::block::decompress(block, 1 << 16).unwrap_or_default();
             input.damage(&mut content);
             key.replace_range(key.len().saturating_sub(DIGEST_DIGITS).., &hex(&Sha256::digest(&content)));
             stored.truncate(MAGIC_BYTES);
-            stored.extend(lz4_flex::compress_prepend_size(&content));
+            stored.extend(lz4_flex::block::compress_prepend_size(&content));
         }
     }
     append_checksum(&mut stored);

@@ -65,7 +65,6 @@ pub(crate) use host::disk_usage::allocated_bytes;
 pub(crate) use host::machine::{circumstances, load_average};
 pub(crate) use target::{etcd_version, etcds, numbers};
 
-#[must_use]
 pub fn main() -> ExitCode {
     let cli = Cli::parse();
     let setup = match &cli.command {

@@ -97,14 +97,14 @@ impl Encoding {
 }
 
 pub(super) fn pack(content: &[u8]) -> Vec<u8> {
-    lz4_flex::compress_prepend_size(content)
+    lz4_flex::block::compress_prepend_size(content)
 }
 
 fn unpack(packed: &[u8]) -> Result<Bytes, &'static str> {
     let unpacked = packed.split_first_chunk::<4>().and_then(|(length, block)| {
         let length = u32::from_le_bytes(*length) as usize;
         let length_max = OBJECT_BYTES_MAX.min(block.len().saturating_mul(LZ4_RATIO_MAX));
-        (length <= length_max).then(|| lz4_flex::decompress(block, length).ok())?
+        (length <= length_max).then(|| lz4_flex::block::decompress(block, length).ok())?
     });
     unpacked.map(Bytes::from).ok_or("invalid compression")
 }

@@ -9,7 +9,7 @@
 //!
 //! `.cargo/config.toml` has the build options of mimalloc.
 
-use std::ffi::{c_int, c_long};
+use std::ffi::c_long;
 use std::time::Duration;
 
 use holdfast_base::memory::MemoryBudget;
@@ -20,8 +20,6 @@ use holdfast_base::rt;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// `mi_option_purge_delay` of mimalloc.h, for which the crate has no constant.
-const OPTION_PURGE_DELAY: c_int = 15;
 /// mimalloc's own timer. It expires only if the thread does not run.
 const FALLBACK_PURGE_DELAY_MS: c_long = 30_000;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -36,33 +34,23 @@ const IDLE_CHECKS_BEFORE_RELEASE: u64 = 2;
 /// They then do so every minute.
 const IDLE_CHECKS_PER_RELEASE: u64 = 240;
 
-#[expect(unsafe_code, reason = "the crate has no safe calls for them")]
-unsafe extern "C" {
-    fn mi_option_set_default(option: c_int, value: c_long);
-    /// With `force`, also purges the pages that other threads have released. Those that they still own stay.
-    safe fn mi_collect(force: bool);
-    #[cfg(test)]
-    safe fn mi_option_get(option: c_int) -> c_long;
-}
-
 /// Starts the thread that returns freed pages, unless `MIMALLOC_PURGE_DELAY` is set. Call it before other threads
 /// start.
-#[expect(unsafe_code, reason = "the crate has no safe call for it")]
 pub fn start_purging() {
     if std::env::var_os("MIMALLOC_PURGE_DELAY").is_some() {
         return;
     }
-    // SAFETY: the call takes numbers only, and no other thread reads the option yet.
-    unsafe { mi_option_set_default(OPTION_PURGE_DELAY, FALLBACK_PURGE_DELAY_MS) }
+    mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, FALLBACK_PURGE_DELAY_MS);
     let _has_fallback = rt::spawn_thread("memory-purge", async {
         let mut schedule = PurgeSchedule::default();
         loop {
             rt::sleep_blocking(CHECK_INTERVAL).await;
             if ProcessUsage::read().is_none_or(|usage| schedule.is_due(usage)) {
-                mi_collect(true);
+                // Also purges the pages that other threads have released. Those that they still own stay.
+                mimalloc::collect(true);
                 // After the purge, which would otherwise delay the first of these threads.
                 if schedule.is_release_due() {
-                    rt::broadcast(|| mi_collect(true));
+                    rt::broadcast(|| mimalloc::collect(true));
                 }
                 schedule.record_purge(ProcessUsage::read().map_or(0, |usage| usage.resident_bytes));
             }
@@ -157,13 +145,6 @@ mod tests {
         assert_eq!((0..500).filter(is_due).collect::<Vec<_>>(), [101, 341, 412]);
     }
 
-    /// No other option has this default, so the test fails if a new version of mimalloc renumbers them.
-    #[test]
-    fn option_number_is_that_of_the_purge_delay() {
-        let configured = std::env::var("MIMALLOC_PURGE_DELAY").map_or(1000, |ms| ms.parse().unwrap());
-        assert_eq!(mi_option_get(OPTION_PURGE_DELAY), configured);
-    }
-
     /// mimalloc documents the call only for the pages of its own thread.
     #[cfg(target_os = "linux")]
     #[tokio::test]
@@ -177,7 +158,7 @@ mod tests {
         // A call does nothing while another thread purges.
         let purged = rt::timeout(Duration::from_secs(30), async {
             while resident_bytes() >= peak - 64 * MIB {
-                mi_collect(true);
+                mimalloc::collect(true);
                 rt::sleep(Duration::from_millis(10)).await;
             }
         });

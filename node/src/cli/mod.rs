@@ -36,7 +36,7 @@ use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use holdfast_base::env::{disable_huge_pages, make_files_private, raise_open_files_limit};
+use holdfast_base::env::{make_files_private, raise_open_files_limit};
 use holdfast_node::api::{ETCD_VERSION, HOLDFAST_VERSION};
 use holdfast_node::config::{FlagKind, FlagSpec, SETTINGS};
 
@@ -48,7 +48,6 @@ pub const EXIT_START_FAILED: u8 = 1;
 pub const EXIT_USAGE: u8 = 2;
 
 pub fn run() -> ExitCode {
-    disable_huge_pages();
     make_files_private();
     // If this fails, fewer client connections are allowed; the log has the number.
     let _raised_or_not = raise_open_files_limit();

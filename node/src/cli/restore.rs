@@ -104,7 +104,7 @@ pub fn run(matches: &ArgMatches) -> u8 {
         let (started, progress) = (rt::now(), Progress::default());
         let plan = ArchiveRestoreOptions { revisions: new_cluster::revisions(matches, Some(&store)).await, ..plan };
         let restored = showing(&progress, restore_archive(&io, archive, &plan, &progress)).await?;
-        let from = Some(&location).filter(|_| !matches.contains_id("config-file"));
+        let from = (!matches.contains_id("config-file")).then_some(&location);
         Ok(report(&plan, &restored.map_err(|error| error.to_string())?, from, rt::elapsed_since(started)))
     });
     done.unwrap_or_else(|error: String| fail(EXIT_START_FAILED, &error))

@@ -20,7 +20,7 @@ const ACCESS_SETTINGS: [&str; 4] =
 pub(super) const KEY_SETTINGS: [&str; 2] = ["archive-key-file", "archive-kms-socket"];
 
 pub(super) fn access(reader: &FlagReader<'_>, data_dir: &Path) -> Result<StoreAccess, ConfigError> {
-    let path = |name| reader.read(name, "", |text| Ok(Some(PathBuf::from(text)).filter(|_| !text.is_empty())));
+    let path = |name| reader.read(name, "", |text| Ok((!text.is_empty()).then(|| PathBuf::from(text))));
     let [options_file, key_file, kms_socket, scratch_dir] = ACCESS_SETTINGS.map(path);
     let scratch_dir = scratch_dir?.unwrap_or(StoreAccess::new(data_dir).scratch_dir);
     let is_empty = |name: &&str| reader.sources.get(name).is_some_and(|given| given.text.trim().is_empty());

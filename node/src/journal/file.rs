@@ -67,12 +67,12 @@ pub(super) fn open_for_lines(disk: &dyn Disk, path: &Path) -> io::Result<Output>
         // `Output` would let other users read it.
         disk.open(path, OpenMode::CreateNew)?;
     }
-    let (output, file, mut last) = (Output::file(path)?, disk.open(path, OpenMode::Read)?, [b'\n']);
+    let (output, file, mut last) = (Output::file(path)?, disk.open(path, OpenMode::Read)?, *b"\n");
     if let Some(offset) = file.len()?.checked_sub(1) {
         file.read_exact_at(&mut last, offset)?;
     }
     // A torn line must not take the next one along.
-    if last != [b'\n'] {
+    if last != *b"\n" {
         output.push(b"\n", Priority::Normal);
     }
     Ok(output)

@@ -120,7 +120,8 @@ impl Replicator {
                 Ok(Next::Change(_)) => continue,
                 Ok(Next::Wait(_)) => None,
                 Ok(Next::Gap(reason)) => Some(reason),
-                Err(error) => Some(error.to_string()).filter(|_| !end.is_expired()).or(obstacle),
+                Err(_) if end.is_expired() => obstacle,
+                Err(error) => Some(error.to_string()),
             };
             rt::sleep(POLL_INTERVAL).await;
         }

@@ -130,8 +130,8 @@ const RULES: [Rule; 16] = [
         why: "all metrics are defined in one place, because dashboards depend on their names",
     },
     Rule {
-        // Only these parts of ring: rustls uses it as its crypto provider.
-        paths: &["bcrypt", "hmac", "jsonwebtoken", "ring::rand", "ring::rsa", "ring::signature"],
+        // Only these parts of aws-lc: rustls uses it as its crypto provider.
+        paths: &["bcrypt", "hmac", "jsonwebtoken", "aws_lc_rs::rand", "aws_lc_rs::rsa", "aws_lc_rs::signature"],
         allowed: &["auth/"],
         why: "authentication code is in one place, where it can be reviewed as a whole",
     },

@@ -1,7 +1,7 @@
 // The newest etcd: its programs, built by `make peers`, and tests of its Go client.
 module holdfast/compat/etcd
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3

@@ -1,7 +1,7 @@
 // etcd's own test suites, for `make etcd-suites`. Keep the version equal to that in ../etcd/go.mod.
 module holdfast/compat/suites
 
-go 1.26.0
+go 1.27.0
 
 require go.etcd.io/etcd/tests/v3 v3.7.5
 

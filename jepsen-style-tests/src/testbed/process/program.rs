@@ -76,8 +76,8 @@ fn workspace_binary(variable: &str, name: &str) -> PathBuf {
         return named;
     }
     let this_test = std::env::current_exe().expect("a running test has a file");
-    // target/debug/deps/process-0123 -> target/debug/holdfast
-    let built = this_test.ancestors().skip(1).take(2).map(|folder| folder.join(name)).find(|file| file.is_file());
+    // Beside this program, or for target/debug/build/<package>/<hash>/out/process in target/debug.
+    let built = this_test.ancestors().skip(1).take(5).map(|folder| folder.join(name)).find(|file| file.is_file());
     built.unwrap_or_else(|| {
         panic!(
             "{name} not found beside {}; run `cargo build --workspace --bins`, or set {variable}",

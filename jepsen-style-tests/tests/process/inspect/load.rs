@@ -28,7 +28,7 @@ const RATE_LIMITED: &str = r#"holdfast_requests_rejected_total{priority="p1",rea
 /// Reads many keys of the prefix, until the task is aborted.
 async fn flood(client: Client, prefix: &str) {
     let read = async |first: usize| {
-        for number in first.. {
+        for number in first..usize::MAX {
             // Rejected once there is a limit.
             let _ = client.get(format!("{prefix}{}", number % 1000)).serializable().await;
         }

@@ -64,7 +64,7 @@ async fn new_member_joins_over_a_slow_link_under_load() {
     let writer = {
         let client = cluster.client();
         tokio::spawn(async move {
-            for number in 0.. {
+            for number in 0..u64::MAX {
                 let _written = client.put(format!("small/{}", number % 200), format!("{number}")).await;
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }

@@ -19,7 +19,7 @@ static void *wait_for_removal(void *marker) {
     while (access(marker, F_OK) == 0) {
         usleep(10000);
     }
-    return NULL;
+    return nullptr;
 }
 
 ssize_t pread(int file, void *buffer, size_t length, off_t offset) {
@@ -27,11 +27,11 @@ ssize_t pread(int file, void *buffer, size_t length, off_t offset) {
     prctl(PR_GET_NAME, thread);
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
     const char *marker = getenv("HANG_MARKER");
-    int is_table = readlink(link, path, sizeof path - 1) > 0 && strstr(path, ".sst") != NULL;
-    int is_background = !strcmp(thread, "state-check") || strstr(thread, "rocksdb:") != NULL;
+    bool is_table = readlink(link, path, sizeof path - 1) > 0 && strstr(path, ".sst") != nullptr;
+    bool is_background = !strcmp(thread, "state-check") || strstr(thread, "rocksdb:") != nullptr;
     struct stat status;
-    int is_exempt = is_background || stat(marker, &status) != 0 ||
-                    (strcmp(thread, "apply") ? status.st_mode & S_IXOTH : !(status.st_mode & S_IXUSR));
+    bool is_exempt = is_background || stat(marker, &status) != 0 ||
+                     (strcmp(thread, "apply") ? status.st_mode & S_IXOTH : !(status.st_mode & S_IXUSR));
     int counter = is_table && !is_exempt ? open(marker, O_WRONLY | O_APPEND) : -1;
     if (counter >= 0) {
         dprintf(counter, ".");
@@ -40,7 +40,7 @@ ssize_t pread(int file, void *buffer, size_t length, off_t offset) {
         pthread_t poller;
         if (!(status.st_mode & S_IXGRP)) {
             wait_for_removal((void *)marker);
-        } else if (pthread_create(&poller, NULL, wait_for_removal, (void *)marker) || pthread_join(poller, NULL)) {
+        } else if (pthread_create(&poller, nullptr, wait_for_removal, (void *)marker) || pthread_join(poller, nullptr)) {
             abort();
         }
     }

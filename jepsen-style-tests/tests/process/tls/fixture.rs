@@ -107,7 +107,7 @@ pub fn client_config(
     for root in CertificateDer::pem_file_iter(roots).expect("a file") {
         store.add(root.expect("PEM")).expect("an authority");
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder =
         ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(versions).expect("versions");
     let builder = builder.with_root_certificates(store);

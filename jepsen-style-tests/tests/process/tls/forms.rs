@@ -1,7 +1,7 @@
 //! Client certificates that etcd accepts, and webpki alone does not.
 //!
-//! rcgen cannot make those in `forms/`, which are valid until 2120. They are from `openssl ca` 3.0, without extensions
-//! and with `-md sha512`.
+//! rcgen cannot make those in `forms/`, which are valid until 2120. They are from `openssl ca` 3.0, with keys of
+//! P-521: one without extensions, and the others with `-md sha512` and `-md sha224`.
 
 use std::path::Path;
 
@@ -19,7 +19,8 @@ async fn unusual_client_certificates_are_verified_or_named() {
     let stored = |name: &str| Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/process/tls/forms").join(name);
     let version_1 = Pair::of_files(stored("version-1.pem"), stored("key.pem"));
     let other_key = Pair::of_files(stored("version-1.pem"), own.issue("other", &[]).key);
-    let (mut good, mut bad, mut revoked) = (vec![version_1], vec![other_key], Vec::new());
+    let sha_512 = Pair::of_files(stored("sha-512.pem"), stored("key.pem"));
+    let (mut good, mut bad, mut revoked) = (vec![version_1, sha_512], vec![other_key], Vec::new());
     let forms: [fn(&mut CertificateParams); 2] = [
         |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained),
         |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any],
@@ -40,8 +41,8 @@ async fn unusual_client_certificates_are_verified_or_named() {
 
     let url = cluster.endpoint(0);
     let get = async |pair: &Pair, version| http_get(connect(&url, &ca, Some(pair), &[version]).await, "/version").await;
-    get(&Pair::of_files(stored("sha-512.pem"), stored("key.pem")), &TLS13).await.expect_err("ring cannot check it");
-    cluster.wait_for_log(0, "unsupported certificate signature: ecdsa-with-SHA512").await;
+    get(&Pair::of_files(stored("sha-224.pem"), stored("key.pem")), &TLS13).await.expect_err("rustls lacks SHA-224");
+    cluster.wait_for_log(0, "unsupported certificate signature: 1.2.840.10045.4.3.1").await;
     for version in [&TLS12, &TLS13] {
         for pair in &good {
             get(pair, version).await.unwrap_or_else(|error| panic!("{pair:?}: {error}"));

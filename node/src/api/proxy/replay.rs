@@ -30,6 +30,7 @@ impl ReplayableRequest {
     ///
     /// That request ends with an error. A service would otherwise keep the decompressed message, which no limit counts
     /// yet, for as long as the client keeps the body open.
+    #[expect(clippy::result_large_err, reason = "the other variant is as large")]
     pub async fn read(request: Request<Body>, bytes_max: usize) -> Result<Self, Request<Body>> {
         let received_at = rt::now();
         let (head, mut rest) = request.into_parts();

@@ -157,7 +157,6 @@ mod tests {
     use holdfast_proto::etcdserverpb::request_op::Request as Op;
     use holdfast_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
     use holdfast_proto::v1::GuardedTxnRequest;
-    use prost::Message as _;
     use tonic::Code;
 
     use super::*;

@@ -128,7 +128,6 @@ fn split_url(url: &str) -> (&str, &str) {
 /// Builds the client of a bucket. A macro, because the builders have no common trait.
 macro_rules! build {
     ($builder:ty, $bucket:expr, $options:expr) => {{
-        holdfast_base::tls::install_default_provider();
         // Callers repeat failed calls, and report them meanwhile.
         let retry = RetryConfig { max_retries: 2, retry_timeout: Duration::from_secs(5), ..RetryConfig::default() };
         let mut builder = <$builder>::from_env().with_url($bucket).with_retry(retry);

@@ -3,8 +3,6 @@
 use std::error::Error;
 use std::time::Duration;
 
-use holdfast_base::tls;
-
 use crate::net::Dialer;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -13,7 +11,6 @@ const PAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The error is a text for people.
 pub async fn get_page(url: &str, dialer: &Dialer) -> Result<String, String> {
-    tls::install_default_provider();
     let builder = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).timeout(TIMEOUT);
     let builder = match dialer.tls.config() {
         Some(config) => {

@@ -158,7 +158,7 @@ fn describe(error: &io::Error) -> String {
             rustls::Error::NoCertificatesPresented
             | rustls::Error::AlertReceived(rustls::AlertDescription::HandshakeFailure),
         ) => {
-            format!("{error}; a client's key must be RSA, P-256, P-384 or Ed25519, not P-521")
+            format!("{error}; a client's key must be RSA, P-256, P-384, P-521 or Ed25519")
         }
         _ => error.to_string(),
     }

@@ -62,7 +62,7 @@ fn server(
     authority: &CertifiedIssuer<'_, KeyPair>,
     user_name_of: Option<fn(&CertificateDer<'_>) -> String>,
 ) -> ServerTls {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let verifier =
         WebPkiClientVerifier::builder_with_provider(roots(authority), Arc::clone(&provider)).build().unwrap();
     let (chain, key) = issue(authority, "127.0.0.1");
@@ -92,7 +92,7 @@ async fn serve_and_request(tls: Option<(&CertifiedIssuer<'_, KeyPair>, ServerTls
         None => request(stream).await,
         Some(issuer) => {
             let (chain, key) = issue(issuer, "alice.example");
-            let provider = Arc::new(rustls::crypto::ring::default_provider());
+            let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
             let config = ClientConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()
                 .unwrap()

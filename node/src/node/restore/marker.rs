@@ -77,7 +77,7 @@ impl RestoreMarker {
             let [name, url] = pair else { return None };
             members.entry(name.clone()).or_default().push(url.clone());
         }
-        Some(Self { name: name.clone(), token: token.clone(), members }).filter(|_| rest.is_empty())
+        rest.is_empty().then(|| Self { name: name.clone(), token: token.clone(), members })
     }
 
     pub fn read(disk: &dyn Disk, data_dir: &Path) -> io::Result<Option<Self>> {

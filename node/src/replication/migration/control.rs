@@ -227,7 +227,7 @@ impl Migrator {
 
     /// For `holdfastctl status`, which every user may run. So the text names neither keys nor addresses.
     pub fn problem(&self) -> Option<Problem> {
-        let row = Some(self.row()).filter(|_| self.member().replication().is_primary())?;
+        let row = self.member().replication().is_primary().then(|| self.row())?;
         let (phase_ms, lag_ms) = (self.now_unix_ms().saturating_sub(row.phase_unix_ms), self.lag_ms(&row));
         let (text, age_ms) = match row.phase() {
             Phase::Failed => ("migration failed: the cluster differs from its source, and serves no keys", phase_ms),

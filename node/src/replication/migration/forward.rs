@@ -128,7 +128,7 @@ impl Migrator {
         if has_ended() { Ok(None) } else { result.map(Some) }
     }
 
-    /// A write that meets the fence waits for the end of the attempt. See [`Source::write`] for unknown outcomes.
+    /// A write that meets the fence waits for the end of the attempt. See `Source::write` for unknown outcomes.
     pub async fn write(&self, request: &Request, deadline: Deadline) -> Result<Option<Outcome>, MigrationError> {
         loop {
             let replication = self.member().replication();

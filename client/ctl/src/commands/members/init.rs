@@ -103,7 +103,7 @@ impl InitArgs {
         if let Some((cert, key)) = self.peer_cert.as_ref().zip(self.peer_key.as_ref()) {
             tls = tls.identity_files(cert, key);
         }
-        let tls = Some(tls).filter(|_| url.starts_with("https:"));
+        let tls = url.starts_with("https:").then_some(tls);
         Ok(Client::connect([url], Options { tls, login: None, ..session.options.clone() })?)
     }
 }

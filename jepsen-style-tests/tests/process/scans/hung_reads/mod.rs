@@ -56,7 +56,7 @@ impl HungDisk {
         let folder = TempDir::new().unwrap();
         let (library, marker) = (folder.path().join("hung_reads.so"), folder.path().join("marker"));
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/process/scans/hung_reads.c");
-        let compiled = Command::new("cc").args(["-shared", "-fPIC", source, "-o"]).arg(&library).status();
+        let compiled = Command::new("cc").args(["-std=gnu23", "-shared", "-fPIC", source, "-o"]).arg(&library).status();
         assert!(compiled.expect("cc is installed").success());
         let command = format!("exec env TOKIO_WORKER_THREADS=2 LD_PRELOAD={library:?} HANG_MARKER={marker:?}");
         let spec = ProcessClusterSpec::holdfast(3).flag("--scrub-interval", 0);

@@ -28,7 +28,7 @@ pub use disk::{Disk, DiskFile, DiskLock, LOST_AND_FOUND, OpenMode, read_file, re
 pub use faulty::{CrashPolicy, DiskCounters, FaultyDisk};
 pub use halt::Halt;
 pub use output::{Output, Priority, flush_outputs, lines_lost};
-pub use real::{RealDisk, disable_huge_pages, exit_now, make_files_private, restart_now};
+pub use real::{RealDisk, exit_now, make_files_private, restart_now};
 pub use scratch::ScratchDisk;
 pub use stored_twice::{exists_either, peek_either, read_either, replace_twice};
 

@@ -303,17 +303,6 @@ pub fn make_files_private() {
     UMASK_AT_START.store(before, Ordering::Relaxed);
 }
 
-/// Makes the kernel use small pages for this process. With huge pages, each partly used 2 MiB of the allocator is
-/// resident as a whole.
-#[cfg_attr(target_os = "linux", expect(unsafe_code, reason = "the standard library has no call for it"))]
-pub fn disable_huge_pages() {
-    #[cfg(target_os = "linux")]
-    // SAFETY: the call takes numbers only. A failure changes nothing.
-    unsafe {
-        libc::prctl(libc::PR_SET_THP_DISABLE, 1_usize, 0_usize, 0_usize, 0_usize);
-    }
-}
-
 /// Exits without C++ cleanup, which would free what RocksDB's threads still use, and so abort. All important data is on
 /// disk. Waits up to one second for queued log lines.
 #[expect(unsafe_code, reason = "the standard library only knows the exit that cleans up")]

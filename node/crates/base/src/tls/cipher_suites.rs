@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
 use super::TlsError;
@@ -58,7 +58,7 @@ fn matches_name(name: &str, suite: &SupportedCipherSuite) -> bool {
 }
 
 pub fn classify(name: &str) -> Suite {
-    if ring::ALL_CIPHER_SUITES.iter().any(|suite| matches_name(name, suite)) {
+    if aws_lc_rs::ALL_CIPHER_SUITES.iter().any(|suite| matches_name(name, suite)) {
         Suite::Supported
     } else if INSECURE_SUITES.contains(&name) {
         Suite::Insecure
@@ -68,18 +68,13 @@ pub fn classify(name: &str) -> Suite {
 }
 
 pub fn suite_names() -> Vec<String> {
-    ring::ALL_CIPHER_SUITES.iter().map(name_of).collect()
-}
-
-/// For libraries that make their own connections, such as the clients of object stores.
-pub fn install_default_provider() {
-    let _installed_before = ring::default_provider().install_default();
+    aws_lc_rs::ALL_CIPHER_SUITES.iter().map(name_of).collect()
 }
 
 impl TlsParameters {
     /// Listing TLS 1.2 suites leaves all TLS 1.3 suites enabled.
     pub fn new(settings: &TlsSettings) -> Result<Self, TlsError> {
-        let mut provider = ring::default_provider();
+        let mut provider = aws_lc_rs::default_provider();
         let is_named =
             |suite: &SupportedCipherSuite| settings.cipher_suites.iter().any(|name| matches_name(name, suite));
         let named: Vec<SupportedCipherSuite> = provider.cipher_suites.iter().copied().filter(is_named).collect();

@@ -17,7 +17,7 @@
 //!
 //! - A port's configuration is replaced as a whole, so new certificates are never combined with old CAs.
 //! - A valid configuration is replaced only by another valid one.
-//! - rustls, ring and rcgen use no clock, socket or disk, so the simulator includes them, although its links are
+//! - rustls, aws-lc and rcgen use no clock, socket or disk, so the simulator includes them, although its links are
 //!   unencrypted.
 
 mod certificate;
@@ -36,7 +36,7 @@ mod verifiers;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub use cipher_suites::{Suite, classify, install_default_provider, suite_names};
+pub use cipher_suites::{Suite, classify, suite_names};
 pub use error::TlsError;
 pub use peer_port::PeerPortAccess;
 pub use slots::{PeerTls, ServerTls, ServerTlsConfig};

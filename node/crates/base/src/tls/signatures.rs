@@ -15,8 +15,8 @@ use x509_parser::prelude::{AlgorithmIdentifier, FromDer, SubjectPublicKeyInfo, X
 #[derive(Debug, thiserror::Error)]
 pub enum Unsupported {
     #[error(
-        "unsupported certificate signature: {0}, or the key of its CA; use SHA-256 or SHA-384, and RSA of 2048 bits or \
-         more, P-256 or P-384"
+        "unsupported certificate signature: {0}, or the key of its CA; use SHA-256, SHA-384 or SHA-512, and RSA of \
+         2048 bits or more, P-256, P-384 or P-521"
     )]
     Algorithm(String),
     #[error(

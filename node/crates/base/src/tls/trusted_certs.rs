@@ -230,7 +230,7 @@ mod tests {
         TrustedCerts::new(
             certificates,
             revoked,
-            rustls::crypto::ring::default_provider().signature_verification_algorithms,
+            rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms,
         )
     }
 
@@ -350,7 +350,7 @@ mod tests {
                 (Vec::from_iter(renewed.into_iter().chain([issuer.der()])), RootCertStore::empty());
             store.add_parsable_certificates(certificates.clone());
             let (all, provider) =
-                (crate::types::AllowedCertNames::All, rustls::crypto::ring::default_provider().into());
+                (crate::types::AllowedCertNames::All, rustls::crypto::aws_lc_rs::default_provider().into());
             let verifier =
                 crate::tls::verifiers::client_verifier(Roots { store, certificates }, Vec::new(), &all, &provider);
             verifier.unwrap().verify_client_cert(leaf.der(), &[], at(2026)).is_ok()

@@ -76,20 +76,17 @@ impl Jwt {
                 let secret = private
                     .or(public)
                     .ok_or(JwtError::Missing("priv-key missing: HS methods need the shared secret"))?;
+                let what = if private.is_some() { "priv-key" } else { "pub-key" };
                 if secret.trim_ascii().is_empty() {
-                    let what = if private.is_some() { "priv-key" } else { "pub-key" };
                     return Err(JwtError::key(what, method, &"the file is empty; write 32 or more random bytes to it"));
                 }
                 if secret.trim_ascii_start().starts_with(b"-----BEGIN ") && private.is_none() {
-                    return Err(JwtError::key(
-                        "pub-key",
-                        method,
-                        &"a public key is no secret; use RS, PS or ES methods",
-                    ));
+                    return Err(JwtError::key(what, method, &"a public key is no secret; use RS, PS or ES methods"));
                 }
+                let invalid = |error| JwtError::key(what, method, &error);
                 Keys {
-                    signing_key: Some(EncodingKey::from_secret(secret)),
-                    verifying_key: DecodingKey::from_secret(secret),
+                    signing_key: Some(EncodingKey::from_secret(secret).map_err(invalid)?),
+                    verifying_key: DecodingKey::from_secret(secret).map_err(invalid)?,
                 }
             }
             Algorithm::EdDSA => keys::edwards(public, private, method)?,
@@ -100,6 +97,7 @@ impl Jwt {
             | Algorithm::PS256
             | Algorithm::PS384
             | Algorithm::PS512 => keys::rsa(public, private, method)?,
+            _ => return Err(JwtError::Method(method.to_owned())),
         };
         let jwt = Self { algorithm, signing_key: sign, verifying_key: check, ttl };
         match jwt.issue(&JwtIdentity { user: String::new(), auth_revision: 0, history_id: None }, 0) {

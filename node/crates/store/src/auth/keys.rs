@@ -1,14 +1,13 @@
 //! Parses keys in the formats that etcd accepts: PEM files with a public key, a certificate, or a private key in
 //! PKCS#1, PKCS#8 or SEC 1. A private key alone verifies tokens too.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey};
-use ring::rand::SystemRandom;
-use ring::signature::{
+use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, EcdsaSigningAlgorithm,
     Ed25519KeyPair, KeyPair as _,
 };
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey};
 
 use super::jwt::JwtError;
 
@@ -33,8 +32,8 @@ pub(super) fn rsa(public: Option<&[u8]>, private: Option<&[u8]>, method: &str) -
         (Some(public), _) => DecodingKey::from_rsa_pem(public).map_err(unreadable("pub-key"))?,
         (None, Some(private)) => {
             let pair = pem(private).and_then(|(label, der)| match label.as_str() {
-                "RSA PRIVATE KEY" => ring::rsa::KeyPair::from_der(&der).ok(),
-                _ => ring::rsa::KeyPair::from_pkcs8(&der).ok(),
+                "RSA PRIVATE KEY" => aws_lc_rs::rsa::KeyPair::from_der(&der).ok(),
+                _ => aws_lc_rs::rsa::KeyPair::from_pkcs8(&der).ok(),
             });
             let pair = pair.ok_or_else(|| JwtError::key("priv-key", method, &"no public half"))?;
             DecodingKey::from_rsa_der(pair.public_key().as_ref())
@@ -58,7 +57,7 @@ pub(super) fn elliptic(
         .map(|private| {
             let (label, der) = pem(private).ok_or_else(|| JwtError::key("priv-key", method, &"not a PEM file"))?;
             let der = if label == "EC PRIVATE KEY" { pkcs8(curve, &der) } else { der };
-            EcdsaKeyPair::from_pkcs8(signing, &der, &SystemRandom::new())
+            EcdsaKeyPair::from_pkcs8(signing, &der)
                 .map(|pair| (pair, der))
                 .map_err(|error| JwtError::key("priv-key", method, &error))
         })
@@ -124,6 +123,8 @@ fn der(tag: u8, value: &[u8]) -> Vec<u8> {
 mod tests {
     use std::time::Duration;
 
+    use aws_lc_rs::rand::SystemRandom;
+
     use super::*;
     use crate::auth::jwt::{Jwt, JwtIdentity};
 
@@ -165,7 +166,7 @@ mod tests {
     fn mismatched_key_pair_is_rejected() {
         let signing = &ECDSA_P256_SHA256_FIXED_SIGNING;
         let (own, others) = (generated(signing).0, generated(signing).0);
-        let pair = EcdsaKeyPair::from_pkcs8(signing, &others, &SystemRandom::new()).unwrap();
+        let pair = EcdsaKeyPair::from_pkcs8(signing, &others).unwrap();
         // SubjectPublicKeyInfo: the algorithm, then the point as a bit string.
         let bits = der(0x03, &[&[0], pair.public_key().as_ref()].concat());
         let public = der(SEQUENCE, &[der(SEQUENCE, &[EC_KEY.as_slice(), &P256].concat()), bits].concat());

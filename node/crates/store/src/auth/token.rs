@@ -15,10 +15,10 @@
 //! A token becomes invalid when the user's password changes or the user is deleted (other credential revision), when
 //! authentication is disabled or the keys are rotated (other secret), and when it expires, which the caller checks.
 
+use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use hmac::{Hmac, Mac};
-use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
+use hmac::{Hmac, KeyInit as _, Mac};
 use sha2::{Digest as _, Sha256};
 
 /// Length of the secret in bytes.

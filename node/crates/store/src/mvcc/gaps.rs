@@ -161,7 +161,7 @@ mod tests {
                 let key = random_key(rng);
                 gaps.record_put(&key);
                 overlay.put(Column::Current, key, "");
-                let (from, to) = (random_key(rng), Some(random_key(rng)).filter(|_| !rng.one_in(4)));
+                let (from, to) = (random_key(rng), (!rng.one_in(4)).then(|| random_key(rng)));
                 let scan = Scan { from: &from, to: to.as_deref(), backwards: false };
                 let steps = [(); 6].map(|()| match rng.below(10) {
                     0 => ScanStep::Stop,

@@ -29,7 +29,8 @@ impl<'a> CountedView<'a> {
     /// Runs a part of the read, and stops it after this many rows. `None` in that case.
     pub fn within<T>(&self, rows: u64, read: impl FnOnce(&Self) -> T) -> Option<T> {
         let part = Self { rows_left: Cell::new(Some(rows)), ..*self };
-        Some(read(&part)).filter(|_| !part.is_over_limit())
+        let result = read(&part);
+        (!part.is_over_limit()).then_some(result)
     }
 
     fn is_over_limit(&self) -> bool {

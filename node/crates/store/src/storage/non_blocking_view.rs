@@ -19,7 +19,8 @@ impl<'a> NonBlockingView<'a> {
 
     /// `None` if `read` needs the disk, whatever it has made of that error.
     pub fn try_read<T>(self, read: impl FnOnce(&dyn View) -> T) -> Option<T> {
-        Some(read(&self)).filter(|_| !self.has_missed.get())
+        let result = read(&self);
+        (!self.has_missed.get()).then_some(result)
     }
 }
 

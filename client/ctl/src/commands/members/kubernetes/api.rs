@@ -34,7 +34,6 @@ impl Api {
             return Err(Failure::error("not in a pod: the Helm chart runs this command; see docs/start/helm.md"));
         };
         let host = if host.contains(':') { format!("[{host}]") } else { host };
-        let _installed_before = rustls::crypto::ring::default_provider().install_default();
         let authorities = Certificate::from_pem_bundle(account_file("ca.crt")?.as_bytes()).map_err(request_failed)?;
         let http = reqwest::Client::builder().tls_certs_only(authorities).no_proxy().timeout(REQUEST_TIMEOUT).build();
         let namespace = account_file("namespace")?;

@@ -25,7 +25,7 @@ fn child_writes_until_killed() {
     let kind = EngineKind::ALL.into_iter().find(|k| format!("{k:?}") == kind).unwrap();
     let engine = kind.factory().open(Path::new(&dir)).unwrap();
     let start = common_number(&*engine.view()).map_or(0, |last| last + 1);
-    for number in start.. {
+    for number in start..u64::MAX {
         let mut batch = batch_in_all_columns(number);
         // Fills memtables, so that RocksDB flushes and compacts by itself.
         batch.put(Column::History, number.to_be_bytes().to_vec(), random_bytes(number, 4096));

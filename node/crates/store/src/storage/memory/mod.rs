@@ -19,7 +19,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 use holdfast_base::env::atomic_file::{remove_file_if_exists, replace_file, temporary, write_new_file};
 use holdfast_base::env::{Disk, DiskFile, FaultyDisk, mutant_active};
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RecursiveRwLock, RecursiveRwLockReadGuard};
 
 use super::{
     Batch, BatchOp, Checkpoint, CheckpointFile, Column, Engine, EngineError, EngineFactory, MetaRows, ReclaimOptions,
@@ -61,7 +61,7 @@ impl EngineFactory for MemoryEngineFactory {
         Ok(Arc::new(MemoryEngine {
             disk: self.disk.clone(),
             dir: dir.to_owned(),
-            state: RwLock::new(state),
+            state: RecursiveRwLock::new(state),
             durable: Mutex::new(Durable { flushed, failed: None }),
         }))
     }
@@ -74,7 +74,7 @@ impl EngineFactory for MemoryEngineFactory {
 struct MemoryEngine {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    state: RwLock<State>,
+    state: RecursiveRwLock<State>,
     /// Locked during a flush. Lock it before `state`.
     durable: Mutex<Durable>,
 }
@@ -140,7 +140,7 @@ fn row_bytes(key_bytes: usize, value: &[u8]) -> u64 {
 impl Engine for MemoryEngine {
     fn view(&self) -> Box<dyn View + '_> {
         // Recursive, so that a second view on the same thread cannot deadlock with a waiting writer.
-        Box::new(MemoryView { state: self.state.read_recursive() })
+        Box::new(MemoryView { state: self.state.read() })
     }
 
     fn write(&self, batch: Batch) -> Result<(), EngineError> {
@@ -158,14 +158,14 @@ impl Engine for MemoryEngine {
 
     fn flush(&self) -> Result<(), EngineError> {
         let mut durable = self.durable.lock();
-        self.flush_state(&mut durable, &self.state.read_recursive())
+        self.flush_state(&mut durable, &self.state.read())
     }
 
     fn checkpoint(&self, dir: &Path) -> Result<Checkpoint, EngineError> {
         let mut durable = self.durable.lock();
         durable.check_failed()?;
         // Locked for both images, so that they are equal.
-        let state = self.state.read_recursive();
+        let state = self.state.read();
         if !mutant_active!(LogPurgedBeforeFlush) {
             self.flush_state(&mut durable, &state)?;
         }
@@ -175,7 +175,7 @@ impl Engine for MemoryEngine {
     }
 
     fn usage(&self) -> Result<Usage, EngineError> {
-        let state = self.state.read_recursive();
+        let state = self.state.read();
         Ok(Usage { total_bytes: state.live_bytes + state.dead_bytes, live_bytes: state.live_bytes })
     }
 
@@ -264,7 +264,7 @@ impl fmt::Debug for MemoryEngine {
 
 /// Blocks writers, and so is consistent.
 struct MemoryView<'a> {
-    state: RwLockReadGuard<'a, State>,
+    state: RecursiveRwLockReadGuard<'a, State>,
 }
 
 impl View for MemoryView<'_> {

@@ -20,8 +20,9 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
-use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::Mutex;
 
+use super::column_lock::{ColumnLock, ReadGuard};
 use crate::storage::{Batch, BatchOp, Column, EngineError, RowCache, RowChange, RowChangeCursor, Scan};
 
 /// Approximate memory of a row besides its key and value, with its share of the indexes.
@@ -44,7 +45,7 @@ const CURSOR_ROWS: std::ops::RangeInclusive<usize> = 8..=256;
 #[derive(Debug)]
 pub(super) struct Memtable {
     /// In the order of [`Column::ALL`], like all arrays here.
-    columns: [RwLock<ColumnRows>; Column::ALL.len()],
+    columns: [ColumnLock<ColumnRows>; Column::ALL.len()],
     /// Set when all columns have the rows of that batch.
     last_batch: AtomicU64,
     data_bytes: AtomicUsize,
@@ -232,7 +233,7 @@ impl Memtable {
     pub fn next(&self, resident: &[Column]) -> Self {
         let next = Self::default();
         for (column, last) in next.columns.iter().zip(&self.columns) {
-            column.write().reserve_like(&last.read());
+            column.write(|column| column.reserve_like(&last.read()));
         }
         for &column in resident {
             let last = self.indexed(column, Index::ByHash, u64::MAX);
@@ -246,12 +247,13 @@ impl Memtable {
     pub fn insert_flushed(&self, column: Column, rows: impl IntoIterator<Item = (Bytes, Bytes)>) {
         let chunk = &mut self.chunks.lock()[column as usize];
         let rows = rows.into_iter().map(|(key, value)| Row::copy_into(chunk, &key, Some(&value)));
-        let mut column = self.columns[column as usize].write();
-        rows.for_each(|row| column.push(row));
-        // Otherwise the first lookup would take the write lock.
-        while !column.is_indexed(Index::ByHash, 0) {
-            column.hash_some();
-        }
+        self.columns[column as usize].write(|column| {
+            rows.for_each(|row| column.push(row));
+            // Otherwise the first lookup would take the write lock.
+            while !column.is_indexed(Index::ByHash, 0) {
+                column.hash_some();
+            }
+        });
     }
 
     /// Views get all rows of the batch at once, with its number. Until then, readers only wait for a piece of it.
@@ -284,18 +286,20 @@ impl Memtable {
         self.deletions[column as usize].fetch_add(deletions as u64, Ordering::Relaxed);
         self.data_bytes.fetch_add(piece.iter().map(|row| row.data.len()).sum(), Ordering::Relaxed);
         self.row_count.fetch_add(piece.len(), Ordering::Relaxed);
-        let (added, mut locked) = (piece.len() + later_rows, self.columns[column as usize].write());
-        locked.rows.reserve(added);
-        piece.drain(..).for_each(|row| locked.push(row));
-        if !column.is_rarely_looked_up() {
-            locked.reserve_hashes(added);
-            locked.hash_some();
-        }
+        let added = piece.len() + later_rows;
+        self.columns[column as usize].write(|locked| {
+            locked.rows.reserve(added);
+            piece.drain(..).for_each(|row| locked.push(row));
+            if !column.is_rarely_looked_up() {
+                locked.reserve_hashes(added);
+                locked.hash_some();
+            }
+        });
     }
 
     /// For tests that hold a column like a scan that has lost its core.
     #[cfg(test)]
-    pub fn column_lock(&self, column: Column) -> &RwLock<impl Sized> {
+    pub fn column_lock(&self, column: Column) -> &ColumnLock<impl Sized> {
         &self.columns[column as usize]
     }
 
@@ -317,8 +321,7 @@ impl Memtable {
 
     /// Like [`Self::get`], but fails instead of waiting long for the column, or indexing it.
     pub fn try_get(&self, column: Column, key: &[u8], batch: u64) -> Result<Option<RowChange>, EngineError> {
-        // A recursive read overtakes a writer that waits for a scan.
-        let locked = self.columns[column as usize].try_read_recursive_for(LOCK_WAIT_MAX);
+        let locked = self.columns[column as usize].try_overtake_for(LOCK_WAIT_MAX);
         let indexed = locked.filter(|rows| rows.is_indexed(Index::ByHash, batch));
         indexed.map(|rows| rows.get(key, batch)).ok_or(EngineError::NotCached)
     }
@@ -382,17 +385,14 @@ impl Memtable {
     }
 
     /// Locks a column, once `index` has its rows up to the end of `batch`.
-    fn indexed(&self, column: Column, index: Index, batch: u64) -> RwLockReadGuard<'_, ColumnRows> {
+    fn indexed(&self, column: Column, index: Index, batch: u64) -> ReadGuard<'_, ColumnRows> {
         loop {
             let rows = self.columns[column as usize].read();
             if rows.is_indexed(index, batch) {
                 return rows;
             }
             drop(rows);
-            let mut rows = self.columns[column as usize].write();
-            rows.index_some(index);
-            // Otherwise this thread would take the lock again before those that wait.
-            RwLockWriteGuard::unlock_fair(rows);
+            self.columns[column as usize].write_and_yield(|rows| rows.index_some(index));
         }
     }
 }

@@ -17,6 +17,7 @@
 //!
 //! The design follows the memtables of LSM trees (O'Neil et al., 1996), as in LevelDB and RocksDB.
 
+mod column_lock;
 mod memtable;
 #[cfg(test)]
 mod tests;

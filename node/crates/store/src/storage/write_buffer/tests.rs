@@ -157,7 +157,7 @@ fn cached_read_overtakes_a_write_that_waits_for_a_scan() {
     std::thread::scope(|scope| {
         let _scan = column.read();
         scope.spawn(|| buffer.write_to_active(&batch(1)));
-        while column.try_read().is_some() {
+        while !column.has_writer() {
             std::thread::yield_now();
         }
         assert_eq!(buffer.view().get_cached(Column::History, &key).unwrap(), expected);
@@ -170,17 +170,17 @@ fn reads_of_async_threads_do_not_wait_for_a_stalled_scan() {
     buffer.write_to_active(&batch(0));
     let (active, (answer, answered), key) = (buffer.active(), mpsc::channel(), 0_u64.to_be_bytes());
     std::thread::scope(|scope| {
-        let stalled = active.column_lock(Column::History).write();
-        scope.spawn(|| buffer.write_to_active(&batch(1)));
-        scope.spawn(|| {
-            let view = buffer.view();
-            assert_eq!(view.get(Column::Meta, b"last").unwrap().unwrap(), key[..]);
-            assert!(active.bytes() > 0 && active.deletions() == 0);
-            answer.send(view.get_cached(Column::History, &key))
+        active.column_lock(Column::History).write(|_stalled| {
+            scope.spawn(|| buffer.write_to_active(&batch(1)));
+            scope.spawn(|| {
+                let view = buffer.view();
+                assert_eq!(view.get(Column::Meta, b"last").unwrap().unwrap(), key[..]);
+                assert!(active.bytes() > 0 && active.deletions() == 0);
+                answer.send(view.get_cached(Column::History, &key))
+            });
+            let read = answered.recv_timeout(Duration::from_secs(10));
+            assert!(matches!(read, Ok(Err(EngineError::NotCached))), "{read:?}");
         });
-        let read = answered.recv_timeout(Duration::from_secs(10));
-        drop(stalled);
-        assert!(matches!(read, Ok(Err(EngineError::NotCached))), "{read:?}");
     });
     assert!(buffer.view().get_cached(Column::History, &key).unwrap().is_some());
 }
