@@ -58,7 +58,7 @@ cp target/package/holdfast-{proto,client}-"$version".crate "$out"
 # program links, and adds the C libraries.
 complete_bom() { # <folder of the crate>
     python3 - "$1" <<'END'
-import json, os, subprocess, sys
+import glob, json, os, re, subprocess, sys
 
 folder = sys.argv[1]
 output = lambda command: subprocess.check_output(command, shell=True, text=True, cwd=folder).strip()
@@ -81,6 +81,11 @@ native |= {
     name.removeprefix("lib").removesuffix("-sys"): version.split("+")[1].split("-")[-1]
     for name, version in linked if name.endswith("-sys") and "+" in version
 }
+# Only a header of aws-lc-sys has the version of its library.
+home = os.environ.get("CARGO_HOME", os.path.expanduser("~/.cargo"))
+crate = glob.glob(f"{home}/registry/src/*/aws-lc-sys-{dict(linked)['aws-lc-sys']}")[0]
+header = open(f"{crate}/aws-lc/include/openssl/base.h").read()
+native["aws-lc"] = re.search(r'define AWSLC_VERSION_NUMBER_STRING "(.+)"', header)[1]
 for name, version in sorted(native.items()):
     purl = f"pkg:generic/{name}@{version}"
     bom["components"].append({"type": "library", "name": name, "version": version, "purl": purl})

@@ -29,6 +29,8 @@ mkdir -p "$root"/{bin,usr/bin,etc} "$context/state/holdfast"
 for program in holdfast holdfastctl; do
     strip --strip-debug -o "$root/usr/bin/$program" "$bin/$program"
     for library in $(ldd "$bin/$program" 2>/dev/null | grep -o '/[^ ]*'); do install -D "$library" "$root$library"; done
+    # Without the cache, the loader finds no library outside its default folders, such as that of a newer GCC.
+    ! ldd "$bin/$program" >/dev/null 2>&1 || install -m 644 /etc/ld.so.cache "$root/etc"
 done
 install "$busybox" "$root/bin/busybox"
 for applet in $("$busybox" --list | grep -vx busybox); do ln -s busybox "$root/bin/$applet"; done

@@ -40,7 +40,7 @@ use holdfast_store::state::{self, CommittedEntry, CommittedPayload, KeyCounts};
 use holdfast_store::storage::{CachedRows, RowCache, Store};
 use holdfast_store::watch::WatchHub;
 pub use markers::{MarkerPause, Markers};
-use parking_lot::Mutex;
+use parking_lot::{FairMutex, Mutex};
 pub use pending_parts::{PartOutcome, PendingPart, PendingParts};
 pub use role::RoleCache;
 pub use steps::ApplySteps;
@@ -63,7 +63,8 @@ pub struct Applier {
     /// Nothing from the first corrupt entry on is applied.
     pub corrupt_entries: CorruptEntries,
     /// Locked during every state change, and by tasks that need the state unchanged.
-    pub state_lock: Arc<Mutex<()>>,
+    /// Fair, because with a backlog apply would take it again before a waiting thread wakes.
+    pub state_lock: Arc<FairMutex<()>>,
     pub lease_epoch: rt::Instant,
     pub key_counts: KeyCounts,
     pub metrics: StateMetrics,

@@ -15,6 +15,7 @@ use std::time::Duration;
 use holdfast_base::memory::MemoryBudget;
 use holdfast_base::metrics::ProcessUsage;
 use holdfast_base::rt;
+use mimalloc::sys;
 
 /// A server allocates on every request and thread; mimalloc takes a third of the time of the C library's allocator.
 #[global_allocator]
@@ -37,10 +38,13 @@ const IDLE_CHECKS_PER_RELEASE: u64 = 240;
 /// Starts the thread that returns freed pages, unless `MIMALLOC_PURGE_DELAY` is set. Call it before other threads
 /// start.
 pub fn start_purging() {
+    // By default, mimalloc would quadruple the delay, and return blocks of 8 MiB without any.
+    mimalloc::option_set(sys::mi_option_arena_purge_mult, 1);
+    mimalloc::option_set(sys::mi_option_arena_purge_immediate_size, (GROWTH_BYTES_MAX / 1024) as c_long);
     if std::env::var_os("MIMALLOC_PURGE_DELAY").is_some() {
         return;
     }
-    mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, FALLBACK_PURGE_DELAY_MS);
+    mimalloc::option_set(sys::mi_option_purge_delay, FALLBACK_PURGE_DELAY_MS);
     let _has_fallback = rt::spawn_thread("memory-purge", async {
         let mut schedule = PurgeSchedule::default();
         loop {

@@ -116,8 +116,7 @@ func words(err error) string {
 	if err == nil {
 		return "ok"
 	}
-	var known rpctypes.EtcdError
-	if errors.As(err, &known) {
+	if known, ok := errors.AsType[rpctypes.EtcdError](err); ok {
 		return fmt.Sprintf("%s: %s", known.Code(), known.Error())
 	}
 	if of, ok := status.FromError(err); ok {

@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use super::keys::{self, Keys};
 
+/// The header is parsed before the signature is checked, into up to 100 times its size. Enough for a few certificates.
+const HEADER_BYTES_MAX: usize = 8 * 1024;
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JwtError {
     #[error("unknown sign-method: {0:?}; use RS256 to RS512, PS256 to PS512, ES256, ES384, EdDSA or HS256 to HS512")]
@@ -120,6 +123,10 @@ impl Jwt {
 
     /// The token's claims, if it is valid.
     pub fn verify(&self, text: &str, now_unix_ms: u64) -> Option<JwtIdentity> {
+        // Split from the end, as the library does.
+        if text.rsplitn(3, '.').nth(2)?.len() > HEADER_BYTES_MAX {
+            return None;
+        }
         let mut validation = Validation::new(self.algorithm);
         // The library would use the system clock, which is not simulated.
         validation.validate_exp = false;
@@ -169,6 +176,17 @@ mod tests {
         let text = other.issue(&user("root", None), 0).unwrap();
         assert_eq!(shared(b"secret").verify(&text, 0), None);
         assert_eq!(shared(b"secret").verify("eyJhbGciOiJub25lIn0.eyJ1c2VybmFtZSI6InJvb3QifQ.", 0), None);
+    }
+
+    #[test]
+    fn token_with_a_long_header_is_rejected() {
+        let (jwt, claims) =
+            (shared(b"secret"), Claims { username: "ann".to_owned(), revision: 7, exp: 1, history: None });
+        for (bytes, is_valid) in [(HEADER_BYTES_MAX / 2, true), (HEADER_BYTES_MAX, false)] {
+            let header = Header { kid: Some("k".repeat(bytes)), ..Header::new(Algorithm::HS256) };
+            let text = jsonwebtoken::encode(&header, &claims, jwt.signing_key.as_ref().unwrap()).unwrap();
+            assert_eq!(jwt.verify(&text, 0).is_some(), is_valid, "{bytes}");
+        }
     }
 
     #[test]

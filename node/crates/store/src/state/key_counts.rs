@@ -11,7 +11,7 @@ use holdfast_base::env::mutant_active;
 use holdfast_base::rt;
 use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
 use holdfast_base::types::LeaseId;
-use parking_lot::Mutex;
+use parking_lot::{FairMutex, Mutex, MutexGuard};
 
 use crate::lease;
 use crate::mvcc::{RangeCounts, Split};
@@ -95,12 +95,12 @@ impl KeyCounts {
             let _has_ended = splitter.send(());
         }
         for some in effects.lease_key_changes.chunks(LOCKED_LEASES_MAX) {
-            self.counts.lock().add_to_leases(some);
+            self.change_and_yield(|counts| counts.add_to_leases(some));
         }
     }
 
     /// Starts to count a new state. `state_lock` is locked during every change of it.
-    pub fn recount(&self, engine: &Arc<dyn Engine>, state_lock: &Arc<Mutex<()>>) {
+    pub fn recount(&self, engine: &Arc<dyn Engine>, state_lock: &Arc<FairMutex<()>>) {
         let state_id = self.reset();
         for scope in [CountScope::Leases, CountScope::Ranges] {
             self.spawn_count(state_id, scope, engine, state_lock);
@@ -108,11 +108,11 @@ impl KeyCounts {
     }
 
     /// The same for the state that the member has started with. Does nothing if that was replaced meanwhile.
-    pub fn count_initial_state(&self, scope: CountScope, engine: &Arc<dyn Engine>, state_lock: &Arc<Mutex<()>>) {
+    pub fn count_initial_state(&self, scope: CountScope, engine: &Arc<dyn Engine>, state_lock: &Arc<FairMutex<()>>) {
         self.spawn_count(Counts::default().state_id, scope, engine, state_lock);
     }
 
-    fn spawn_count(&self, state_id: u64, scope: CountScope, engine: &Arc<dyn Engine>, state_lock: &Arc<Mutex<()>>) {
+    fn spawn_count(&self, state_id: u64, scope: CountScope, engine: &Arc<dyn Engine>, state_lock: &Arc<FairMutex<()>>) {
         // Weak, so that a task that waits does not keep the state open.
         let engine = Arc::downgrade(engine);
         match scope {
@@ -127,7 +127,7 @@ impl KeyCounts {
         }
     }
 
-    async fn count_leases_once(self, state_id: u64, engine: Weak<dyn Engine>, state_lock: Arc<Mutex<()>>) {
+    async fn count_leases_once(self, state_id: u64, engine: Weak<dyn Engine>, state_lock: Arc<FairMutex<()>>) {
         while self.counts.lock().state_id == state_id {
             let (this, state_lock) = (self.clone(), Arc::clone(&state_lock));
             if attempt(&engine, move |engine| this.count_leases(state_id, engine, &state_lock)).await != Attempt::Failed
@@ -149,7 +149,12 @@ impl KeyCounts {
         state_id
     }
 
-    pub fn count_leases(&self, state_id: u64, engine: &dyn Engine, state_lock: &Mutex<()>) -> Result<(), EngineError> {
+    pub fn count_leases(
+        &self,
+        state_id: u64,
+        engine: &dyn Engine,
+        state_lock: &FairMutex<()>,
+    ) -> Result<(), EngineError> {
         let unchanged = state_lock.lock();
         let (view, mut changes) = (engine.view(), BTreeMap::new());
         // The view has the changes so far, so the recorded ones are discarded.
@@ -164,10 +169,18 @@ impl KeyCounts {
 
     /// Does nothing if the state was replaced.
     fn change(&self, state_id: u64, change: impl FnOnce(&mut Counts)) {
+        self.change_and_yield(|counts| {
+            if counts.state_id == state_id {
+                change(counts);
+            }
+        });
+    }
+
+    /// Then hands the lock to a thread that waits. Otherwise a loop would take it again before that one wakes.
+    fn change_and_yield(&self, change: impl FnOnce(&mut Counts)) {
         let mut counts = self.counts.lock();
-        if counts.state_id == state_id {
-            change(&mut counts);
-        }
+        change(&mut counts);
+        MutexGuard::unlock_fair(counts);
     }
 }
 

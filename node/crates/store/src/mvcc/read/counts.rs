@@ -21,7 +21,7 @@ use std::ops::{AddAssign, ControlFlow, SubAssign};
 use bytes::Bytes;
 use holdfast_base::env::{mutant_active, sometimes};
 use holdfast_base::types::{KeyRange, Revision, deletion_weight};
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockWriteGuard};
 
 use super::scan::{AsOf, scan_keys};
 use crate::mvcc::event::RevisionEvents;
@@ -155,9 +155,8 @@ impl RangeCounts {
     pub fn record(&self, revisions: &[RevisionEvents], newest: Revision) -> bool {
         let events = revisions.iter().flat_map(|revision| &revision.events);
         let mut changes = events.filter(|event| keys_added(event.kind, event.prev) != 0).peekable();
-        let mut has_due = false;
+        let (mut index, mut has_due) = (self.0.write(), false);
         loop {
-            let mut index = self.0.write();
             for event in changes.by_ref().take(LOCKED_CHANGES_MAX) {
                 let keys = keys_added(event.kind, event.prev);
                 has_due |= index.record(Change { revision: event.rev.main, key: event.key[..].into(), keys });
@@ -166,6 +165,8 @@ impl RangeCounts {
                 index.newest = index.newest.max(newest);
                 return has_due;
             }
+            // Lets waiting readers in. After a plain unlock, this thread would take the lock again before they wake.
+            RwLockWriteGuard::bump(&mut index);
         }
     }
 

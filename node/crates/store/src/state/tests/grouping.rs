@@ -4,7 +4,7 @@ use holdfast_base::rt::TestRng;
 use holdfast_base::types::{LeaseId, LogId, deletion_weight};
 use holdfast_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use holdfast_proto::log;
-use parking_lot::Mutex;
+use parking_lot::FairMutex;
 
 use super::random_commands::RandomRequests as _;
 use super::rows;
@@ -60,7 +60,7 @@ fn key_counts_follow_the_state() {
             counts.record(&effects);
             if index == counted_at {
                 assert_eq!((counts.total(), counts.lease_weight(LeaseId(1))), (None, None));
-                counts.count_leases(0, &*engine, &Mutex::default()).unwrap();
+                counts.count_leases(0, &*engine, &FairMutex::default()).unwrap();
             }
             if index == total_counted_at {
                 while counts.ranges().split_next(&*engine.view()).unwrap() == crate::mvcc::Split::Done {}

@@ -287,14 +287,16 @@ impl Memtable {
         self.data_bytes.fetch_add(piece.iter().map(|row| row.data.len()).sum(), Ordering::Relaxed);
         self.row_count.fetch_add(piece.len(), Ordering::Relaxed);
         let added = piece.len() + later_rows;
-        self.columns[column as usize].write(|locked| {
+        let append = |locked: &mut ColumnRows| {
             locked.rows.reserve(added);
             piece.drain(..).for_each(|row| locked.push(row));
             if !column.is_rarely_looked_up() {
                 locked.reserve_hashes(added);
                 locked.hash_some();
             }
-        });
+        };
+        let lock = &self.columns[column as usize];
+        if later_rows > 0 { lock.write_and_yield(append) } else { lock.write(append) }
     }
 
     /// For tests that hold a column like a scan that has lost its core.

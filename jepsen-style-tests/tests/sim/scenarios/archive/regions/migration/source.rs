@@ -204,7 +204,7 @@ fn lose_events(mut messages: Bytes, losses: &AtomicUsize) -> Bytes {
         let (flag, length) = (messages.get_u8(), messages.get_u32());
         let mut response = WatchResponse::decode(messages.split_to(length as usize)).expect("a whole message");
         let had_events = !response.events.is_empty();
-        let takes_loss = || losses.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1)).is_ok();
+        let takes_loss = || losses.try_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1)).is_ok();
         response.events.retain(|event| !(event.kv.as_ref().is_some_and(|kv| kv.value == LOST) && takes_loss()));
         if !had_events || !response.events.is_empty() {
             changed.put_u8(flag);
