@@ -42,7 +42,7 @@ async fn unusual_client_certificates_are_verified_or_named() {
     let url = cluster.endpoint(0);
     let get = async |pair: &Pair, version| http_get(connect(&url, &ca, Some(pair), &[version]).await, "/version").await;
     get(&Pair::of_files(stored("sha-224.pem"), stored("key.pem")), &TLS13).await.expect_err("rustls lacks SHA-224");
-    cluster.wait_for_log(0, "unsupported certificate signature: 1.2.840.10045.4.3.1").await;
+    cluster.wait_for_log(0, "unsupported certificate signature: ecdsa-with-SHA224").await;
     for version in [&TLS12, &TLS13] {
         for pair in &good {
             get(pair, version).await.unwrap_or_else(|error| panic!("{pair:?}: {error}"));
