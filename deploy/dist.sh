@@ -15,7 +15,13 @@ ln -sf "$(cc -print-file-name=libstdc++.a)" target/static/
 cc -std=gnu23 -c -fPIE -o target/static/lookup.o deploy/static-lookup.c
 
 # Only the last crate gets these flags, so that the libraries of other builds are reused.
-readonly static=(-C target-feature=+crt-static -L native=target/static -C link-arg=target/static/lookup.o)
+static=(-C target-feature=+crt-static -L native=target/static -C link-arg=target/static/lookup.o)
+# The libraries of a GCC that was built for a glibc before 2.34 refer to the thread functions weakly. A static link
+# would leave these null, and RocksDB could not start a thread.
+for name in $(nm --quiet target/static/libstdc++.a "$(cc -print-file-name=libgcc_eh.a)" |
+    awk '$1 == "w" && $2 ~ /pthread_|sched_/ { print $2 }' | sort -u); do
+    static+=(-C "link-arg=-Wl,--undefined=$name")
+done
 
 build() { # <package> <binary>
     cargo rustc --release --locked --package "$1" --bin "$2" -- "${static[@]}"
