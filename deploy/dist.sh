@@ -10,8 +10,10 @@ rm -rf "$files"
 mkdir -p "$files"/{bin,man,completion/{bash,zsh,fish}}
 
 # RocksDB's crate links the C++ library by name. The linker takes the static one if it finds no other beside it.
-mkdir -p target/static
-ln -sf "$(cc -print-file-name=libstdc++.a)" target/static/
+rm -rf target/static
+install -D -m 644 "$(cc -print-file-name=libstdc++.a)" target/static/libstdc++.a
+# mimalloc defines `new` and `delete`. If the linker met those of the library first, it would fail at the duplicates.
+ar t target/static/libstdc++.a | grep -E '^(new|del)_op' | xargs ar d target/static/libstdc++.a
 cc -std=gnu23 -c -fPIE -o target/static/lookup.o deploy/static-lookup.c
 
 # Only the last crate gets these flags, so that the libraries of other builds are reused.
