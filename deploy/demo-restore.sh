@@ -17,12 +17,15 @@ start_cluster() {
     for i in 0 1 2; do wait_ready "$i"; done
 }
 
+# Waits for each node, because they learn of a new base up to a second apart, and any may answer the next command.
 wait_archived() {
-    local until=$((SECONDS + wait_max_s)) revision
+    local until=$((SECONDS + wait_max_s)) revision url
     revision=$(control get any -w json | grep -o '"revision":[0-9]*')
-    until control backup status -w json | grep -q "\"restorable\":true,$revision,"; do
-        [ "$SECONDS" -lt "$until" ] || fail "the archive is behind after $wait_max_s s"
-        sleep 0.2
+    for url in ${everyone//,/ }; do
+        until "$ctl" --endpoints "$url" backup status -w json | grep -q "\"restorable\":true,$revision,"; do
+            [ "$SECONDS" -lt "$until" ] || fail "the archive is behind after $wait_max_s s"
+            sleep 0.2
+        done
     done
 }
 
