@@ -17,16 +17,13 @@ start_cluster() {
     for i in 0 1 2; do wait_ready "$i"; done
 }
 
+is_archived() { "$ctl" --endpoints "$1" backup status -w json | grep -q "\"restorable\":true,$2,"; } # <URL> <revision>
+
 # Waits for each node, because they learn of a new base up to a second apart, and any may answer the next command.
 wait_archived() {
-    local until=$((SECONDS + wait_max_s)) revision url
+    local revision i
     revision=$(control get any -w json | grep -o '"revision":[0-9]*')
-    for url in ${everyone//,/ }; do
-        until "$ctl" --endpoints "$url" backup status -w json | grep -q "\"restorable\":true,$revision,"; do
-            [ "$SECONDS" -lt "$until" ] || fail "the archive is behind after $wait_max_s s"
-            sleep 0.2
-        done
-    done
+    for i in 0 1 2; do wait_until "complete archive" is_archived "$(client_url "$i")" "$revision"; done
 }
 
 step "Three nodes archive to a directory"
