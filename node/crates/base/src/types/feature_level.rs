@@ -36,8 +36,10 @@ impl FeatureLevel {
     pub const AUTHORS: Self = Self(5);
     /// The roles `holdfast:monitor`, `holdfast:backup` and `holdfast:operator`.
     pub const BUILTIN_ROLES: Self = Self(5);
+    /// With authentication on, the peer port demands a proof of membership.
+    pub const PEER_PROOFS: Self = Self(6);
     /// The highest level that this version supports. Levels are listed in docs/internals/formats.md.
-    pub const SUPPORTED: Self = Self(5);
+    pub const SUPPORTED: Self = Self(6);
 }
 
 impl fmt::Display for FeatureLevel {
