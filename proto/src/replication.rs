@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::log::{Epoch, FollowProgress, Following, Replication, Seeding, SourcePosition};
+use crate::peer::ClusterReplacement;
 use crate::v1::{Fork, ReplicatedCluster};
 
 impl Replication {
@@ -93,5 +94,20 @@ impl Following {
 impl fmt::Display for ReplicatedCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.name.is_empty() { write!(f, "{:x}", self.id) } else { write!(f, "{} ({:x})", self.name, self.id) }
+    }
+}
+
+impl ClusterReplacement {
+    /// Whether the cluster with this history must stop. 0 is the id of a history that is not known yet.
+    pub fn replaces(&self, history_id: u64) -> bool {
+        history_id != 0 && self.replaced_history_ids.contains(&history_id)
+    }
+}
+
+/// The name and id of the restored cluster.
+impl fmt::Display for ClusterReplacement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = self.cluster_name.escape_debug().to_string();
+        ReplicatedCluster { id: self.cluster_id, name, ..ReplicatedCluster::default() }.fmt(f)
     }
 }

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use holdfast_client::proto::status_text::{
-    START_JOINS, START_NEEDS_CLUSTER, START_NEEDS_REPAIR, START_NEEDS_SPACE, START_REPLACES_MEMBER,
+    CLUSTER_REPLACED, START_JOINS, START_NEEDS_CLUSTER, START_NEEDS_REPAIR, START_NEEDS_SPACE, START_REPLACES_MEMBER,
 };
 use holdfast_client::{Code, Error};
 
@@ -221,6 +221,7 @@ fn hint(error: &Error) -> Option<&'static str> {
         ("alert: DecryptError", UNTRUSTED_CERT),
         ("login failed", "allow more time with --command-timeout; `topology` shows whether there is a quorum"),
         ("waiting for bootstrap quorum", "start the other initial members, and check the network between them"),
+        (CLUSTER_REPLACED, "use the endpoints of that cluster; see docs/runbooks/cluster-replaced.md"),
         (START_NEEDS_CLUSTER, "see docs/runbooks/waiting-to-join.md"),
         (START_JOINS, "see docs/runbooks/waiting-to-join.md"),
         (START_REPLACES_MEMBER, "that member rejoins by itself; see docs/runbooks/automatic-rejoin.md"),

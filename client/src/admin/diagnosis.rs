@@ -10,8 +10,8 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use holdfast_proto::pod::adapt_to_pods;
 use holdfast_proto::status_text::{
-    STALE_DISK, START_JOINS, START_NEEDS_CLUSTER, START_NEEDS_REPAIR, START_NEEDS_SPACE, START_REPLACES_MEMBER,
-    STARTING,
+    CLUSTER_REPLACED, STALE_DISK, START_JOINS, START_NEEDS_CLUSTER, START_NEEDS_REPAIR, START_NEEDS_SPACE,
+    START_REPLACES_MEMBER, STARTING,
 };
 use holdfast_proto::v1::{Problem, TopologyMember, TopologyRequest, TopologyResponse};
 use tonic::{Code, Status};
@@ -29,9 +29,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1200);
 const PEER_WAIT_MS: u32 = 600;
 
 /// A text in the error of a connection, its meaning, the first command, and the documentation. The first match counts.
-const CAUSES: [[&str; 4]; 18] = [
+const CAUSES: [[&str; 4]; 19] = [
     [OTHER_CLUSTER, "from here, its client URL leads to another cluster", "holdfastctl member list", STATUS],
     // Before the errors of connections, which these may quote.
+    [CLUSTER_REPLACED, "its cluster was replaced, so it serves nothing", "journalctl -u holdfast -n 50", REPLACED],
     [START_NEEDS_CLUSTER, "it is empty, and has found no cluster", "journalctl -u holdfast -n 50", JOIN],
     [START_JOINS, "it waits to join", "journalctl -u holdfast -n 50", JOIN],
     [START_REPLACES_MEMBER, "it replaces itself", "journalctl -u holdfast -n 50", REJOIN],
@@ -73,6 +74,7 @@ const MEMBER_DOWN: &str = "docs/runbooks/member-down.md";
 const STATUS: &str = "docs/operate/status.md#status-commands";
 const JOIN: &str = "docs/runbooks/waiting-to-join.md";
 const REJOIN: &str = "docs/runbooks/automatic-rejoin.md";
+const REPLACED: &str = "docs/runbooks/cluster-replaced.md";
 const RENEWAL: &str = "docs/operate/tls.md#renewing-certificates";
 const TLS: &str = "docs/runbooks/tls-errors.md";
 

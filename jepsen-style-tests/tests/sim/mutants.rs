@@ -129,6 +129,8 @@ fn run_scenario(mutant: ActiveMutant, seed: u64) -> Option<sim::ScenarioRun> {
         "watch-gap-at-snapshot" | "watch-gap-at-move" => run!(watches::watch_on_lagging_member),
         "emptied-member-keeps-vote" => run!(joining::emptied_member),
         "init-with-member-away" => run!(joining::lost_cluster),
+        "restore-leaves-no-mark" => run!(archive::replaced::replaced_through_archive),
+        "successor-ignored" => run!(archive::replaced::replaced_at_peer_url),
         "first-member-serves-alone" => run!(joining::first_member_alone),
         "decommissioned-name-joins" => run!(joining::grow_and_shrink),
         "import-keeps-rows" => run!(following::gap),

@@ -84,7 +84,7 @@ impl Catalog {
                 catalog.ends.push(object);
             } else if numbers_in::<1>(key, PROBES).is_some() {
                 catalog.probes.push(object);
-            } else if numbers_in::<2>(key, EPOCHS).is_some() {
+            } else if numbers_in::<2>(key, EPOCHS).is_some() || numbers_in::<1>(key, EPOCHS).is_some() {
                 catalog.epochs.push(object);
             } else {
                 let problem = format!("{key}: not an object of this archive");
@@ -122,7 +122,7 @@ impl Catalog {
     }
 
     /// The last entry that any object names, whole or not.
-    pub(super) fn last_index(&self) -> u64 {
+    pub fn last_index(&self) -> u64 {
         let manifests = self.manifests.iter().filter_map(|object| numbers_in(&object.key, BASES));
         let segments = self.segments.iter().map(|segment| segment.last);
         manifests.map(|[index, _created]| index).chain(segments).fold(self.recorded_end, u64::max)

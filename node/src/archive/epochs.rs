@@ -10,6 +10,8 @@
 use bytes::Bytes;
 use holdfast_proto::archive::EpochRecord;
 use holdfast_proto::log::Epoch;
+use holdfast_proto::peer::ClusterReplacement;
+use holdfast_proto::v1::ReplicatedCluster;
 use prost::Message as _;
 
 use super::error::split_damage;
@@ -37,6 +39,11 @@ pub struct EpochEntry {
 }
 
 impl EpochEntry {
+    fn parse(ObjectInfo { key, .. }: ObjectInfo) -> Option<Self> {
+        let [number, jump] = numbers_in(&key, EPOCHS)?;
+        Some(Self { number, jump: jump.try_into().ok().filter(|jump| *jump <= JUMP_MAX)?, key })
+    }
+
     pub fn is_of(&self, epoch: &Epoch) -> bool {
         (self.number, self.jump) == (epoch.number, epoch.jump())
     }
@@ -45,34 +52,41 @@ impl EpochEntry {
 impl Archive {
     /// By their numbers.
     pub async fn list_epochs(&self) -> Result<Vec<EpochEntry>, ArchiveError> {
-        let parse = |ObjectInfo { key, .. }| {
-            let [number, jump] = numbers_in(&key, EPOCHS)?;
-            Some(EpochEntry { number, jump: jump.try_into().ok().filter(|jump| *jump <= JUMP_MAX)?, key })
-        };
-        Ok(self.list(EPOCHS).await?.into_iter().filter_map(parse).collect())
+        Ok(self.list(EPOCHS).await?.into_iter().filter_map(EpochEntry::parse).collect())
     }
 
-    /// Another timeline in the same store that was restored from this one.
-    pub async fn find_restored(&self) -> Result<Option<String>, ArchiveError> {
-        for other in self.other_timelines().await? {
-            if let Some((_, key)) = other.list_bases().await?.pop()
-                && let Ok(base) = split_damage(other.get_base(&key).await)?
-                && base.manifest.cluster.is_some_and(|cluster| cluster.parent_timeline == self.timeline())
-            {
-                return Ok(Some(other.timeline().to_owned()));
-            }
-        }
-        Ok(None)
+    /// The same, and from the same listing the cluster that has replaced this timeline.
+    pub async fn list_epochs_and_replacement(
+        &self,
+    ) -> Result<(Vec<EpochEntry>, Option<ClusterReplacement>), ArchiveError> {
+        let objects = self.list(EPOCHS).await?;
+        let replacement = self.replacement_among(&objects).await?;
+        Ok((objects.into_iter().filter_map(EpochEntry::parse).collect(), replacement))
     }
 
     /// `None` if it is of another history than that of `origin`, or invalid. Clusters keep it in their state and
     /// show it, and a cluster puts its mark wherever a record points.
     pub async fn get_epoch(&self, entry: &EpochEntry, origin: &str) -> Result<Option<Epoch>, ArchiveError> {
+        Ok(self.get_valid_epoch(entry).await?.filter(|epoch| epoch.origin == origin))
+    }
+
+    /// The primary after the last promotion that this timeline knows of, if that is another cluster.
+    pub async fn other_primary(&self) -> Result<Option<ReplicatedCluster>, ArchiveError> {
+        let listed = self.list_epochs().await?;
+        let mut epochs = Vec::new();
+        for entry in listed.last().into_iter().chain(listed.iter().max_by_key(|entry| entry.jump)) {
+            epochs.extend(split_damage(self.get_valid_epoch(entry).await)?.ok().flatten());
+        }
+        let last = epochs.into_iter().max_by_key(|it| (it.fork.as_ref().map(|fork| fork.first_revision), it.number));
+        Ok(last.and_then(|epoch| epoch.primary).filter(|primary| primary.timeline != self.timeline()))
+    }
+
+    async fn get_valid_epoch(&self, entry: &EpochEntry) -> Result<Option<Epoch>, ArchiveError> {
         let decode =
             |content: Bytes| Ok(Some(content).filter(|it| it.len() <= RECORD_BYTES_MAX).map(EpochRecord::decode));
         let record = self.get(&entry.key, decode).await?.and_then(Result::ok);
         let epoch = record.filter(|record| record.timeline == self.timeline()).and_then(|record| record.epoch);
-        Ok(epoch.filter(|epoch| entry.is_of(epoch) && epoch.origin == origin && is_valid(epoch)))
+        Ok(epoch.filter(|epoch| entry.is_of(epoch) && is_valid(epoch)))
     }
 
     /// Also `None` if it is damaged, so that an object that anyone can add to the store hides no mark.
@@ -107,7 +121,7 @@ mod tests {
     use std::sync::Arc;
 
     use holdfast_proto::log::SourcePosition;
-    use holdfast_proto::v1::{Fork, ReplicatedCluster};
+    use holdfast_proto::v1::Fork;
 
     use super::*;
     use crate::archive::objects::key_of;

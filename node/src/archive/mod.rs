@@ -12,6 +12,7 @@
 //!   do so at once. A hash chain over the entries proves that segments belong together.
 //! - With a key, all objects are encrypted and authenticated (`encryption/`).
 //! - A secondary cluster reads the log as it grows (`tail.rs`), and finds the next primary in `epochs.rs`.
+//! - A restore that continues in the same store marks the timelines that it replaces (`lineage.rs`).
 //! - Only `archiver/` needs a running member. It decides who uploads what, and when.
 //!
 //! See decisions/0022, and docs/internals/formats.md for the objects.
@@ -22,6 +23,7 @@ mod catalog;
 mod encryption;
 mod epochs;
 mod error;
+mod lineage;
 mod log_reader;
 mod merge;
 mod objects;
@@ -43,6 +45,7 @@ pub use catalog::{Catalog, SegmentEntry};
 pub use encryption::{ArchiveStore, KeySources, read_key_file};
 pub use epochs::EpochEntry;
 pub use error::ArchiveError;
+pub use lineage::RelatedTimeline;
 pub use objects::Archive;
 pub use progress::Progress;
 pub use replay::{Stop, write_effects};

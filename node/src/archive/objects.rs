@@ -174,11 +174,6 @@ impl Archive {
         Ok(names)
     }
 
-    pub(super) async fn other_timelines(&self) -> Result<Vec<Self>, ArchiveError> {
-        let others = Self::timelines(&self.store).await?.into_iter().filter(|name| name != self.timeline());
-        Ok(others.map(|name| Self { timeline: name.into(), ..self.clone() }).collect())
-    }
-
     pub fn is_timeline(name: &str) -> bool {
         let is_id = |id: &str| id.len() == 16 && u64::from_str_radix(id, 16).is_ok();
         name.split_once('-').is_some_and(|(cluster, history)| is_id(cluster) && is_id(history))
@@ -198,6 +193,18 @@ impl Archive {
         }
         found.sort();
         found
+    }
+
+    /// The cluster id and the history id in the timeline's name.
+    pub fn ids(&self) -> (u64, u64) {
+        let (cluster, history) = self.timeline.split_once('-').unwrap_or_default();
+        let parse = |id| u64::from_str_radix(id, 16).unwrap_or(0);
+        (parse(cluster), parse(history))
+    }
+
+    /// Whether an operator's `name` is this timeline, or the id of its cluster.
+    pub fn has_name(timeline: &str, name: &str) -> bool {
+        timeline == name || timeline.starts_with(&format!("{name:0>16}-"))
     }
 
     pub fn timeline(&self) -> &str {

@@ -1,14 +1,22 @@
-//! The flags that `restore` and `snapshot restore` share: the member to create, and the revisions of its cluster.
+//! The flags that `restore` and `snapshot restore` share: the member to create, and the operator's choices.
 
 use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches};
-use holdfast_base::types::MemberRole;
-use holdfast_node::archive::{ArchiveStore, StoreLocation};
+use holdfast_base::env::become_owner_of;
+use holdfast_base::rt;
+use holdfast_base::types::{ClusterId, FeatureLevel, MemberRole};
+use holdfast_node::archive::{ArchiveStore, Progress, StoreLocation};
 use holdfast_node::config::{CompatMode, peer_urls_by_name};
-use holdfast_node::node::{NewCluster, NewRevisions};
+use holdfast_node::node::first_state::{
+    Backup, FirstState, FirstStateError, FirstStateSummary, NewCluster, NewRevisions, Restore, Source,
+};
+use holdfast_node::node::io::Io;
+use holdfast_proto::ProgressLine;
+use holdfast_proto::peer::RestoredUsers;
 
+use super::signals::StopSignals;
 use super::snapshot::{text, value};
 use super::{print, serve};
 
@@ -16,7 +24,7 @@ const URL_DEFAULT: &str = "http://localhost:2380";
 /// The flags that override `--config-file`: the new cluster may have other members than the old one.
 const CLUSTER_FLAGS: [&str; 3] = ["initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
 
-pub fn arguments() -> [Arg; 9] {
+pub fn arguments() -> [Arg; 11] {
     let switch = |name, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
     [
         value("config-file", "FILE", "The file of `holdfast serve`: has the name, directories, members and archive")
@@ -31,6 +39,9 @@ pub fn arguments() -> [Arg; 9] {
         value("bump-revision", "N", "Skip at least this many revisions [default: as many as the clock gives]")
             .value_parser(clap::value_parser!(u64)),
         switch("mark-compacted", "Accepted for etcdutl's scripts: history is compacted unless --keep-revisions"),
+        value("users", "WHICH", "The users and passwords to take if those of the backup differ from the newest")
+            .value_parser(["newest", "restored"]),
+        switch("new-primary", "Accept a backup of a secondary, or one from before the cut-over of a migration"),
     ]
 }
 
@@ -96,8 +107,70 @@ impl NewMember {
     }
 }
 
+/// The data directories that a restore creates.
+pub struct Destination {
+    pub cluster: NewCluster,
+    /// By the members' names.
+    pub data_dirs: Vec<(String, PathBuf)>,
+    pub wal_dir: Option<PathBuf>,
+}
+
+pub struct Restored {
+    pub cluster: ClusterId,
+    pub summary: FirstStateSummary,
+    pub revisions: NewRevisions,
+}
+
+/// Restores the backup with the choices in `matches`. The backup is open already, because root's rights may end here.
+pub async fn restore(matches: &ArgMatches, io: &Io, backup: Backup, to: &Destination) -> Result<Restored, String> {
+    let revisions = revisions(matches, backup.store()).await;
+    let users = match text(matches, "users").as_deref() {
+        None => RestoredUsers::Unspecified,
+        Some("newest") => RestoredUsers::Newest,
+        Some(_) => RestoredUsers::OfBackup,
+    };
+    let restore = Restore { backup, revisions, users, is_new_primary: matches.get_flag("new-primary") };
+    let state = FirstState {
+        source: Source::Backup(Box::new(restore)),
+        cluster: to.cluster.clone(),
+        data_dirs: to.data_dirs.clone(),
+        wal_dir: to.wal_dir.clone(),
+        feature_level: FeatureLevel::SUPPORTED,
+        root_password_hash: None,
+        replaced_history_ids: Vec::new(),
+    };
+    let dirs: Vec<&Path> = to.data_dirs.iter().map(|(_, dir)| dir.as_path()).collect();
+    let user = become_owner_of(&dirs).map_err(|error| format!("change to the directory's owner failed: {error}"))?;
+    let describe = |error: FirstStateError| match (&error, user) {
+        (FirstStateError::Io { .. } | FirstStateError::Archive(_), Some(user)) => {
+            format!("{error} (as user {user}, who owns the directory)")
+        }
+        _ => error.to_string(),
+    };
+    let progress = Progress::default();
+    let (cluster, summary) = showing(&progress, state.write(io, &progress)).await?.map_err(describe)?;
+    Ok(Restored { cluster, summary, revisions })
+}
+
+/// Shows the progress on standard error. A signal cancels the work, which then removes its directories.
+async fn showing<T>(progress: &Progress, work: impl Future<Output = T>) -> Result<T, String> {
+    let mut signals = StopSignals::install().map_err(|error| format!("signal handling failed: {error}"))?;
+    let (mut work, mut line, mut is_canceled) = (std::pin::pin!(work), ProgressLine::new(), false);
+    loop {
+        tokio::select! {
+            biased;
+            done = &mut work => return Ok(done),
+            _ = signals.next() => match std::mem::replace(&mut is_canceled, true) {
+                false => progress.cancel(),
+                true => return Err("canceled".to_owned()),
+            },
+            () = rt::sleep(ProgressLine::INTERVAL) => line.show(&progress.now()),
+        }
+    }
+}
+
 /// Reads `archive` unless the revisions are kept. As in etcd, `--bump-revision 0` keeps them too.
-pub async fn revisions(matches: &ArgMatches, archive: Option<&ArchiveStore>) -> NewRevisions {
+async fn revisions(matches: &ArgMatches, archive: Option<&ArchiveStore>) -> NewRevisions {
     let bump = matches.get_one::<u64>("bump-revision").copied();
     if matches.get_flag("keep-revisions") || (bump == Some(0) && !matches.get_flag("mark-compacted")) {
         return NewRevisions::Kept;
@@ -113,12 +186,6 @@ pub async fn revisions(matches: &ArgMatches, archive: Option<&ArchiveStore>) -> 
 pub fn describe(revisions: NewRevisions) -> &'static str {
     match revisions {
         NewRevisions::Kept => "Revisions and history are kept. Any revision issued after this backup will repeat.",
-        NewRevisions::Jump { bump: 0, .. } => {
-            "At the first start the revision jumps above all earlier ones, without history."
-        }
-        NewRevisions::Jump { .. } => {
-            "At the first start the revision jumps, without history. Another restore of this backup needs a larger \
-             --bump-revision, or revisions may repeat."
-        }
+        NewRevisions::Jump { .. } => "At the first start the revision jumps above all earlier ones, without history.",
     }
 }

@@ -7,16 +7,14 @@ use std::time::Duration;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use holdfast_base::rt;
 use holdfast_base::types::ByteSize;
-use holdfast_node::archive::{Archive, ArchiveStore, KeySources, Progress, StoreLocation, Verified, check_url};
+use holdfast_node::archive::{Archive, ArchiveStore, KeySources, StoreLocation, Verified, check_url};
 use holdfast_node::config::all_peer_urls_by_name;
+use holdfast_node::node::first_state::{Backup, NewCluster};
 use holdfast_node::node::io::Io;
-use holdfast_node::node::{ArchiveRestoreOptions, ArchiveRestoreSummary, NewCluster, NewRevisions, restore_archive};
-use holdfast_proto::ProgressLine;
 use holdfast_proto::v1::restore_target::Point;
 use holdfast_proto::v1::{ArchiveListing, RestoreTarget};
 
-use super::new_cluster::{self, NewMember};
-use super::signals::StopSignals;
+use super::new_cluster::{self, Destination, NewMember, Restored};
 use super::snapshot::{text, value};
 use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, print};
 
@@ -101,11 +99,11 @@ pub fn run(matches: &ArgMatches) -> u8 {
                 list(&archives).await?.0
             ));
         };
-        let (started, progress) = (rt::now(), Progress::default());
-        let plan = ArchiveRestoreOptions { revisions: new_cluster::revisions(matches, Some(&store)).await, ..plan };
-        let restored = showing(&progress, restore_archive(&io, archive, &plan, &progress)).await?;
+        let started = rt::now();
+        let backup = Backup::archive(store.clone(), archive.clone(), plan.target).await.map_err(|it| it.to_string())?;
+        let done = new_cluster::restore(matches, &io, backup, &plan.to).await?;
         let from = (!matches.contains_id("config-file")).then_some(&location);
-        Ok(report(&plan, &restored.map_err(|error| error.to_string())?, from, rt::elapsed_since(started)))
+        Ok(report(&plan, &done, from, rt::elapsed_since(started)))
     });
     done.unwrap_or_else(|error: String| fail(EXIT_START_FAILED, &error))
 }
@@ -134,8 +132,13 @@ fn location(matches: &ArgMatches, configured: Option<StoreLocation>) -> Result<S
     })
 }
 
-/// `None` with `--list`. The caller sets the revisions, which depend on the archive.
-fn plan(matches: &ArgMatches, member: NewMember) -> Result<Option<ArchiveRestoreOptions>, String> {
+struct Plan {
+    target: RestoreTarget,
+    to: Destination,
+}
+
+/// `None` with `--list`.
+fn plan(matches: &ArgMatches, member: NewMember) -> Result<Option<Plan>, String> {
     let Some(words) = matches.get_many::<String>("to").filter(|_| !matches.get_flag("list")) else { return Ok(None) };
     let target = RestoreTarget::parse(&words.map(String::as_str).collect::<Vec<_>>().join(" "));
     let target = target.map_err(|wrong| format!("--to: {wrong}"))?;
@@ -153,19 +156,14 @@ fn plan(matches: &ArgMatches, member: NewMember) -> Result<Option<ArchiveRestore
             (cluster.members, vec![(name, dir)])
         }
     };
-    Ok(Some(ArchiveRestoreOptions {
-        target,
-        data_dirs,
-        wal_dir,
-        cluster: NewCluster { members, ..cluster },
-        revisions: NewRevisions::Kept,
-    }))
+    Ok(Some(Plan { target, to: Destination { cluster: NewCluster { members, ..cluster }, data_dirs, wal_dir } }))
 }
 
 /// At least one.
 async fn archives(store: &ArchiveStore, url: &str, wanted: Option<String>) -> Result<Vec<Archive>, String> {
     let all = Archive::timelines(store).await.map_err(|error| error.to_string())?;
-    let chosen: Vec<_> = all.iter().filter(|name| wanted.as_ref().is_none_or(|wanted| wanted == *name)).collect();
+    let chosen: Vec<_> =
+        all.iter().filter(|name| wanted.as_ref().is_none_or(|wanted| Archive::has_name(name, wanted))).collect();
     match wanted {
         _ if all.is_empty() => Err(match url.rsplit_once('/').filter(|(_, name)| Archive::is_timeline(name)) {
             Some((parent, name)) => format!("{url} is a timeline; use --from {parent} --timeline {name}"),
@@ -221,27 +219,10 @@ async fn list(archives: &[Archive]) -> Result<(String, u8), String> {
     Ok((lines.join("\n"), code))
 }
 
-/// Shows the progress on standard error. A signal cancels the work, which then removes its directories.
-async fn showing<T>(progress: &Progress, work: impl Future<Output = T>) -> Result<T, String> {
-    let mut signals = StopSignals::install().map_err(|error| format!("signal handling failed: {error}"))?;
-    let (mut work, mut line, mut is_canceled) = (std::pin::pin!(work), ProgressLine::new(), false);
-    loop {
-        tokio::select! {
-            biased;
-            done = &mut work => return Ok(done),
-            _ = signals.next() => match std::mem::replace(&mut is_canceled, true) {
-                false => progress.cancel(),
-                true => return Err("canceled".to_owned()),
-            },
-            () = rt::sleep(ProgressLine::INTERVAL) => line.show(&progress.now()),
-        }
-    }
-}
-
 /// `from` is `None` if the members have a configuration file, and so need no flags.
 fn report(
-    plan: &ArchiveRestoreOptions,
-    done: &ArchiveRestoreSummary,
+    plan: &Plan,
+    Restored { cluster, summary: done, revisions }: &Restored,
     from: Option<&StoreLocation>,
     took: Duration,
 ) -> u8 {
@@ -251,28 +232,23 @@ fn report(
     done.warnings.iter().for_each(|warning| print::error(&format!("holdfast: warning: {warning}")));
     let (size, seconds) = (ByteSize(done.downloaded_bytes), took.as_secs_f64());
     let mut lines = vec![format!("Restored {} ({size} in {seconds:.1} s).", done.point)];
-    if plan.target == RestoreTarget::revision(done.restored_revision.0) && done.warnings.is_empty() {
-        lines.push("Users, roles and leases are as they were then: a later `auth enable` is undone too.".to_owned());
-    }
-    if !done.is_complete {
+    if done.is_incomplete {
         lines.push("THIS IS THE LAST PROVABLE POINT: later writes may be missing; see the warning.".to_owned());
     }
-    lines.push(new_cluster::describe(plan.revisions).to_owned());
-    lines.extend(
-        plan.data_dirs.iter().map(|(name, dir)| format!("{name} of cluster {}: {}", done.cluster, dir.display())),
-    );
-    if plan.data_dirs.len() < plan.cluster.members.len() {
+    lines.push(new_cluster::describe(*revisions).to_owned());
+    lines.extend(plan.to.data_dirs.iter().map(|(name, dir)| format!("{name} of cluster {cluster}: {}", dir.display())));
+    if plan.to.data_dirs.len() < plan.to.cluster.members.len() {
         // Not the restored revision, which would leave out later changes of users.
         lines.push(format!("Restore the other members with --to '{}'.", plan.target));
     }
     lines.extend(from.map(|from| start_commands(plan, from)).unwrap_or_default());
     match print::output(&lines.join("\n")) {
-        EXIT_OK if !done.is_complete => EXIT_INCOMPLETE,
+        EXIT_OK if done.is_incomplete => EXIT_INCOMPLETE,
         code => code,
     }
 }
 
-fn start_commands(plan: &ArchiveRestoreOptions, from: &StoreLocation) -> Vec<String> {
+fn start_commands(plan: &Plan, from: &StoreLocation) -> Vec<String> {
     let mut lines = vec!["Start each member with its usual flags for clients and TLS, and these:".to_owned()];
     let files =
         [("options-file", &from.options_file), ("key-file", &from.keys.file), ("kms-socket", &from.keys.kms_socket)];
@@ -281,9 +257,9 @@ fn start_commands(plan: &ArchiveRestoreOptions, from: &StoreLocation) -> Vec<Str
     let options: String = files.iter().filter_map(flag).collect();
     // The bucket is as the attacker has left it.
     let url = if from.as_of_unix_ms.is_some() { "NEW_URL".to_owned() } else { quoted(&from.url) };
-    for (name, dir) in &plan.data_dirs {
-        let urls = plan.cluster.members[name].join(",");
-        let listen = listen_urls(&plan.cluster.members[name]);
+    for (name, dir) in &plan.to.data_dirs {
+        let urls = plan.to.cluster.members[name].join(",");
+        let listen = listen_urls(&plan.to.cluster.members[name]);
         lines.push(format!(
             "  holdfast serve --name {name} --data-dir {} --listen-peer-urls {listen} \
              --initial-advertise-peer-urls {urls} --archive-url {url}{options}",

@@ -8,11 +8,12 @@ use holdfast_base::env::RealDisk;
 use holdfast_base::types::ByteSize;
 use holdfast_node::archive::read_key_file;
 use holdfast_node::etcd_snapshot::{DigestCheck, SnapshotReader, Summary};
+use holdfast_node::node::first_state::Backup;
 use holdfast_node::node::io::Io;
-use holdfast_node::node::{ReplayStop, RestoreOptions, restore, save_snapshot};
+use holdfast_node::node::{ReplayStop, save_snapshot};
 use holdfast_proto::encryption::Key;
 
-use super::new_cluster::{self, NewMember};
+use super::new_cluster::{self, Destination, NewMember};
 use super::{EXIT_START_FAILED, EXIT_USAGE, print};
 
 const KEY_FILE: &str = "encryption-key-file";
@@ -68,7 +69,7 @@ pub fn run(matches: &ArgMatches) -> u8 {
     };
     match name {
         "save" => run_save(matches, keys.first()),
-        "restore" => run_restore(matches, keys),
+        "restore" => run_restore(matches, &keys),
         "status" => run_status(matches, &keys),
         _ => EXIT_USAGE,
     }
@@ -78,7 +79,7 @@ pub(super) fn text(matches: &ArgMatches, name: &str) -> Option<String> {
     matches.get_one::<String>(name).cloned()
 }
 
-fn run_restore(matches: &ArgMatches, keys: Vec<Key>) -> u8 {
+fn run_restore(matches: &ArgMatches, keys: &[Key]) -> u8 {
     let fail = |code, error: &dyn std::fmt::Display| {
         print::error(&format!("holdfast: {error}"));
         code
@@ -87,34 +88,27 @@ fn run_restore(matches: &ArgMatches, keys: Vec<Key>) -> u8 {
         Ok(member) => member,
         Err(wrong) => return fail(EXIT_USAGE, &wrong),
     };
-    let io = Io::real();
-    let archive = member.archive.map(|location| io.open_archive(&location));
-    let revisions = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime.block_on(new_cluster::revisions(matches, archive.as_ref())),
-        Err(error) => return fail(EXIT_START_FAILED, &format!("runtime start failed: {error}")),
+    let NewMember { name, data_dir, wal_dir, cluster, archive } = member;
+    let file = PathBuf::from(text(matches, "file").unwrap_or_default());
+    let data_dir = data_dir.unwrap_or_else(|| format!("{name}.etcd").into());
+    let to = Destination { cluster, data_dirs: vec![(name.clone(), data_dir.clone())], wal_dir };
+    let check = if matches.get_flag("skip-hash-check") { DigestCheck::Skipped } else { DigestCheck::Required };
+    let restoring = || {
+        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| format!("runtime start failed: {error}"))?;
+        let io = Io::real();
+        let snapshot = SnapshotReader::open_with_keys(&RealDisk, &file, check, keys).map_err(|it| it.to_string())?;
+        let backup = Backup::snapshot(snapshot, archive.map(|location| io.open_archive(&location)));
+        runtime.block_on(new_cluster::restore(matches, &io, backup.map_err(|it| it.to_string())?, &to))
     };
-    let plan = RestoreOptions {
-        file: PathBuf::from(text(matches, "file").unwrap_or_default()),
-        check: if matches.get_flag("skip-hash-check") { DigestCheck::Skipped } else { DigestCheck::Required },
-        keys,
-        data_dir: member.data_dir.unwrap_or_else(|| format!("{}.etcd", member.name).into()),
-        wal_dir: member.wal_dir,
-        name: member.name,
-        cluster: member.cluster,
-        revisions,
-    };
-    match restore(&io, &plan) {
+    match restoring() {
         Ok(done) => print::output(&format!(
-            "restored {} to {}: revision {}, {} keys, {} leases; member {} ({}) of cluster {}\n{}",
-            plan.file.display(),
-            plan.data_dir.display(),
-            done.imported.revision,
-            done.imported.keys,
-            done.imported.leases,
-            plan.name,
-            done.member,
+            "restored {} to {}: {}; member {name} of cluster {}\n{}",
+            file.display(),
+            data_dir.display(),
+            done.summary.point,
             done.cluster,
-            new_cluster::describe(revisions),
+            new_cluster::describe(done.revisions),
         )),
         Err(error) => fail(EXIT_START_FAILED, &error),
     }

@@ -111,7 +111,7 @@ pub const SETTINGS: &[FlagSpec] = &[
         CLUSTER,
         "confirm-new-cluster",
         "CODE",
-        "Create an empty cluster in spite of `earlier data found`: the code in that error, or always",
+        "Create the cluster although the start warns of earlier data or missing members: the codes that it logs",
     ),
     switch(CLUSTER, "strict-reconfig-check", "Reject member changes that would lose the quorum; always on"),
     value(CLUSTER, "max-learners", "N", "Maximum number of learners [default: 1]"),

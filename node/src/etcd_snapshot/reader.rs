@@ -12,6 +12,7 @@ use std::sync::Arc;
 use holdfast_base::env::{Disk, DiskFile, OpenMode};
 use holdfast_base::types::{LeaseId, Revision};
 use holdfast_proto::encryption::Key;
+use holdfast_proto::peer::BackupOrigin;
 use holdfast_proto::{authpb, mvccpb};
 use holdfast_store::auth::AuthState;
 use holdfast_store::mvcc::{EventKind, EventRevision};
@@ -20,7 +21,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::bbolt_reader::{BoltError, BoltFile, BucketRoot, Visit};
 use super::encrypted::{DecryptedFile, is_encrypted};
-use super::writer::LeaseRow;
+use super::writer::{LeaseRow, ORIGIN_BUCKET};
 
 /// Unit of database sizes.
 const SECTOR_BYTES: u64 = 512;
@@ -206,6 +207,30 @@ impl SnapshotReader {
 
     pub fn roles(&self) -> Result<Vec<authpb::Role>, SnapshotError> {
         self.decoded("authRoles")
+    }
+
+    /// Of a file of etcd, or one from before feature level 6, only the peer URLs.
+    pub fn origin(&self) -> Result<BackupOrigin, SnapshotError> {
+        let mut index = None;
+        self.entries("meta", &mut |key, value| {
+            if key == b"consistent_index" {
+                index = decode_counter(value);
+            }
+            Ok::<_, SnapshotError>(())
+        })?;
+        // etcd keeps the bucket when it restores the file and goes on, and then the bucket is outdated.
+        let mut recorded = self.decoded::<BackupOrigin>(ORIGIN_BUCKET)?.into_iter();
+        if let Some(origin) = recorded.find(|origin| Some(origin.index) == index) {
+            return Ok(origin);
+        }
+        let mut peer_urls = Vec::new();
+        self.entries("members", &mut |_, value| {
+            let member: serde_json::Value = serde_json::from_slice(value).unwrap_or_default();
+            let urls = member["peerURLs"].as_array().into_iter().flatten();
+            peer_urls.extend(urls.filter_map(|url| url.as_str()).map(str::to_owned));
+            Ok::<_, SnapshotError>(())
+        })?;
+        Ok(BackupOrigin { peer_urls, ..BackupOrigin::default() })
     }
 
     /// Even if etcd had not completed it on disk.

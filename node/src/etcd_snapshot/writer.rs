@@ -14,10 +14,11 @@
 //! meta            consistent_index, term                      u64 BE, of the last applied entry
 //! meta            confState                                   JSON: the voters
 //! meta            scheduledCompactRev, finishedCompactRev     as in bucket key
+//! holdfastOrigin  origin                                      encoded holdfast.peer.v1.BackupOrigin
 //! holdfastIdempotency, holdfastPolicy                         rows of the state; only if there are any
 //! ```
 //!
-//! Revisions have the same meaning in both formats. Token secrets are not exported. etcd ignores the last two
+//! Revisions have the same meaning in both formats. Token secrets are not exported. etcd ignores the last three
 //! buckets.
 
 use std::collections::BTreeSet;
@@ -38,9 +39,10 @@ use sha2::{Digest as _, Sha256};
 
 use super::bbolt_writer::{self, BboltEntry, Child, FIRST_PAGE, LeafSize, PAGE_BYTES, TreeWriter};
 
+pub(super) const ORIGIN_BUCKET: &str = "holdfastOrigin";
 pub(super) const IDEMPOTENCY_BUCKET: &str = "holdfastIdempotency";
 pub(super) const POLICY_BUCKET: &str = "holdfastPolicy";
-/// The first key of both: the newest revision. etcd keeps the buckets while it goes on, and then they are outdated.
+/// The first key of these two: the newest revision. etcd keeps the buckets while it goes on, and then they are outdated.
 pub(super) const SAVED_AT: &[u8] = b"\0revision";
 
 /// The oldest etcd release that can restore the file. Later ones migrate it.
@@ -184,7 +186,7 @@ pub struct LeaseRow {
     pub ttl: i64,
 }
 
-/// etcd's buckets, except history.
+/// etcd's buckets, except history, and the origin.
 fn small_buckets(view: &dyn View) -> Result<Vec<(&'static str, Vec<BboltEntry>)>, ReadError> {
     let entry = |key: &[u8], value: Vec<u8>| BboltEntry { key: key.to_vec(), value };
     let leases = lease::leases(view)?
@@ -205,6 +207,7 @@ fn small_buckets(view: &dyn View) -> Result<Vec<(&'static str, Vec<BboltEntry>)>
         ("authRoles", sorted(roles.collect())),
         ("authUsers", sorted(users.collect())),
         ("cluster", version),
+        (ORIGIN_BUCKET, vec![entry(b"origin", state::origin(view)?.encode_to_vec())]),
         ("lease", sorted(leases.collect())),
         ("members", sorted(members(view)?)),
         ("members_removed", Vec::new()),

@@ -7,6 +7,7 @@ use holdfast_base::memory::MemoryBudget;
 use holdfast_base::rt;
 use holdfast_base::types::MemberId;
 use holdfast_proto::{peer, v1};
+use holdfast_store::state;
 
 use crate::health::Health;
 use crate::member::Deadline;
@@ -113,9 +114,20 @@ impl Health {
                 .unwrap_or_default(),
             witness_purged_index: if self.member.is_witness() { status.purged_index } else { 0 },
             overloaded_ms: self.overloaded_for().map(|time| time.as_millis() as u64),
+            replacement: self.replacement(),
             memory: Some(memory_to_wire(&self.member.limits().memory)),
             ..Default::default()
         }
+    }
+
+    /// For the members of the clusters that this one has replaced, which may still call its addresses.
+    fn replacement(&self) -> Option<peer::ClusterReplacement> {
+        let replaced_history_ids = state::replaced_history_ids(&*self.member.store().engine().view()).ok()?;
+        (!replaced_history_ids.is_empty()).then(|| peer::ClusterReplacement {
+            cluster_id: self.member.peers().cluster().0,
+            cluster_name: self.member.cluster_name().to_owned(),
+            replaced_history_ids,
+        })
     }
 
     pub async fn query_status(&self, id: MemberId, deadline: Deadline) -> Option<peer::HelloResponse> {

@@ -59,6 +59,8 @@ pub struct Health {
     has_joined: AtomicBool,
     /// The same for [`Health::awaits_revision_jump`].
     has_first_revision: AtomicBool,
+    /// The same for [`Health::awaited_initial_level`].
+    has_initial_level: AtomicBool,
     /// The state last reported to a peer, and since when.
     reported_state: Mutex<(&'static str, rt::Instant)>,
     /// See [`Health::set_file_error`].
@@ -83,6 +85,7 @@ impl Health {
             pause_permission: space::PausePermission::default(),
             has_joined: has_joined.into(),
             has_first_revision: false.into(),
+            has_initial_level: false.into(),
             reported_state: Mutex::new(("", rt::now())),
             file_error: Mutex::default(),
             view: ClusterView::new(member.timing().answer_timeout()),

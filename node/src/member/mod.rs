@@ -4,6 +4,7 @@
 //!   applied.rs       small reads of the applied state
 //!   leader_call.rs   runs an operation on the leader, wherever that is
 //!   peer_query.rs    queries other members
+//!   replaced.rs      stops this member when a restore has replaced its cluster
 //! ```
 //!
 //! [`Member`] has no task, and no state of a single feature. That belongs to a component in `health/`, `requests/`,
@@ -18,6 +19,7 @@ mod error;
 mod leader_call;
 mod peer_clocks;
 mod peer_query;
+pub mod replaced;
 mod settings;
 
 use std::path::Path;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use holdfast_base::tls::TlsError;
 use holdfast_base::types::{ClusterId, LogId, MemberId, UnsupportedLevel};
+use holdfast_proto::peer::ClusterReplacement;
 use holdfast_store::auth::JwtError;
 use holdfast_store::mvcc::ReadError;
 use holdfast_store::storage::EngineError;
@@ -11,6 +12,7 @@ use holdfast_store::wal::{WalError, WalOpenError};
 
 use super::bootstrap::BootstrapError;
 use super::bootstrap::earlier_data::EarlierData;
+use super::bootstrap::predecessors::PredecessorError;
 use super::data_dir::identity::IdentityError;
 use crate::raft::{HistoryMismatch, RaftStopped, StaleDisk};
 
@@ -22,6 +24,10 @@ pub enum StartError {
     Bootstrap(#[from] BootstrapError),
     #[error(transparent)]
     EarlierData(#[from] EarlierData),
+    #[error(transparent)]
+    Predecessor(#[from] PredecessorError),
+    #[error("cluster replaced: by {0}")]
+    Replaced(ClusterReplacement),
     #[error(
         "old wal found: {dir} has a log, but {data_dir} is empty or newly restored; mount the right --data-dir, or \
          move the log away"

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! A new member starts with `bootstrap/`, and a restarted one with `rejoin.rs`. `startup/` answers on the ports
-//! meanwhile. `restore/` and `offline/` work on the directory of a member that does not run.
+//! meanwhile. `first_state/` and `offline/` work on the directory of a member that does not run.
 //!
 //! A node that cannot start safely does not start: the error contains the file, what is wrong, and what to do.
 
@@ -19,6 +19,7 @@ mod bootstrap;
 mod components;
 pub(crate) mod data_dir;
 mod error;
+pub mod first_state;
 pub mod io;
 mod jwt_keys;
 mod listeners;
@@ -28,7 +29,7 @@ mod lost_terms;
 mod offline;
 mod open;
 mod rejoin;
-pub mod restore;
+mod replaced;
 mod self_replacement;
 pub mod settings;
 mod shutdown;
@@ -54,10 +55,6 @@ pub use error::StartError;
 pub use offline::verify::{Finding, Integrity, bytes_to_verify, verify};
 #[cfg(not(madsim))]
 pub use offline::{ReplayStop, SaveError, SavedSnapshot, save_snapshot};
-pub use restore::{
-    ArchiveRestoreOptions, ArchiveRestoreSummary, NewCluster, NewRevisions, RestoreError, RestoreOptions,
-    RestoreSummary, restore, restore_archive,
-};
 
 use holdfast_base::env::{Disk, DiskLock};
 use holdfast_base::memory::Share;
@@ -91,7 +88,7 @@ use startup::router::SwappableRouter;
 /// that cannot be read is reported when the node starts.
 pub fn has_data(disk: &dyn Disk, data_dir: &Path) -> bool {
     let is_there = |found: std::io::Result<bool>| found.unwrap_or(false);
-    is_there(NodeIdentity::exists(disk, data_dir)) || is_there(restore::marker::is_restored(disk, data_dir))
+    is_there(NodeIdentity::exists(disk, data_dir)) || is_there(first_state::marker::is_restored(disk, data_dir))
 }
 
 /// The cache of recently written rows gets 1/n of the share of the write buffer.
@@ -121,14 +118,22 @@ async fn open_member(
     let acknowledged = open::read_acknowledged(settings, io).await?;
     let resolved = resolve_identity(settings, io, dial, (router, &acknowledged), startup.status()).await?;
     let (network, status) = ((dial, &acknowledged), startup.status());
+    let stopped =
+        replaced::StoppedMember { settings, io, resolved: &resolved, acknowledged: &acknowledged, router, status };
+    stopped.check_file().await?;
     let context = OpenContext { resolved: &resolved, network, status, metrics: &early_metrics.repair };
     let opened = open_all(settings, io, context).await?;
-    let peers =
-        PeerPool::new(resolved.identity.cluster, (resolved.identity.member, settings.role), dial.clone(), acknowledged);
+    let peers = PeerPool::new(
+        resolved.identity.cluster,
+        (resolved.identity.member, settings.role),
+        dial.clone(),
+        Arc::clone(&acknowledged),
+    );
     peers.acknowledged().watch_log(Arc::clone(&opened.log), io.halt.clone());
     resolved.bootstrap_record.watch_log(Arc::clone(&opened.log));
     if resolved.ran_before {
-        rejoin::confirm_with_peers(settings, dial, &resolved, &peers, &opened).await?;
+        let confirmed = rejoin::confirm_with_peers(settings, dial, &resolved, &peers, &opened).await;
+        stopped.check_evidence(confirmed).await?;
     } else {
         peers.set_addresses(resolved.joined_addresses.clone());
     }
@@ -226,8 +231,7 @@ impl Node {
         let options = api_options(&settings, &io, parts, &metrics, (tokens, access), stopping_seen);
         let inbound_calls = open_ports(&options, &settings, (&router, startup), resolved.first_members).await?;
         let (ready_sender, ready) = rt::watch::channel(false);
-        let publish =
-            publish::run(components.clone(), (settings, options.peer_port), ready_sender, resolved.bootstraps_cluster);
+        let publish = publish::run(components.clone(), (settings, options.peer_port), ready_sender);
         io.halt.supervise_job("publish", publish);
         let (clients, peers) = (clients.finish(), peer_port.finish());
         Ok(Self { components, archiver, ack_saver, stopping, clients, inbound_calls, peers, client_addresses, ready })

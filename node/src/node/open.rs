@@ -18,13 +18,14 @@ use holdfast_store::wal::{self, Origin, Wal};
 use holdfast_store::{auth, mvcc, state};
 
 use super::bootstrap::join::{Joined, join};
+use super::bootstrap::predecessors::Predecessors;
 use super::bootstrap::wait::{self, InitialMember, Start};
 use super::bootstrap::{self, earlier_data};
 use super::data_dir::directories::check_log_exists;
 use super::data_dir::identity::{IdentityError, NodeIdentity};
 use super::data_dir::known_peers;
+use super::first_state::marker;
 use super::log_damage::report_unapplied;
-use super::restore::marker;
 use super::startup::router::{SwappableRouter, bootstrap_peer_routes};
 use super::startup::status::StartupStatus;
 use super::{StartError, lost_terms, self_replacement, state_recovery};
@@ -106,7 +107,7 @@ pub async fn resolve_identity(
         bootstrap::check_known(settings, &identity)?;
         let bootstrap_record = load_bootstrap_record(settings, io, &identity, None).await?;
         // Members that lost their disks must learn of this member's data before they bootstrap a new cluster.
-        router.replace(bootstrap_peer_routes(Arc::clone(&bootstrap_record), &identity, acknowledged));
+        router.replace(bootstrap_peer_routes(Arc::clone(&bootstrap_record), &identity, acknowledged, None));
         return Ok(ResolvedIdentity {
             ran_before: true,
             ..new_resolved_identity(settings, identity, bootstrap_record)
@@ -139,20 +140,28 @@ async fn resolve_initial_member(
     (router, acknowledged): (&SwappableRouter, &Arc<Acknowledged>),
     status: &StartupStatus,
 ) -> Result<Option<ResolvedIdentity>, StartError> {
-    let earlier_data = earlier_data::check(settings, io).await?;
+    let predecessors = Predecessors::at_first_start(settings, io).await?;
+    let obstacle = match &predecessors {
+        Some(old) => old.check_stopped(dialer, &settings.confirmed_new_cluster).await.err().map(StartError::from),
+        None => earlier_data::check(settings, io).await?.map(StartError::from),
+    };
     let identity = bootstrap::initial_member_identity(settings);
     // Zero means none.
     let drawn = Incarnation(rt::random_u64().max(1));
     let bootstrap_record = load_bootstrap_record(settings, io, &identity, Some(drawn)).await?;
-    let answer_peers = || router.replace(bootstrap_peer_routes(Arc::clone(&bootstrap_record), &identity, acknowledged));
+    let answer_peers =
+        || router.replace(bootstrap_peer_routes(Arc::clone(&bootstrap_record), &identity, acknowledged, None));
     // A member that will not bootstrap must not count for the bootstrap quorum of the others.
-    if earlier_data.is_none() {
+    if obstacle.is_none() {
         answer_peers();
     }
     let (disk, dir) = (Arc::clone(&io.disk), settings.data_dir.clone());
     let is_restored = spawn_disk_work(move || Ok(marker::is_restored(&*disk, &dir).unwrap_or(true))).await?;
     let initial_member = InitialMember::new(settings, &bootstrap_record, &identity, is_restored);
-    let start = wait::wait_for_bootstrap_quorum(settings, dialer, &initial_member, earlier_data, status).await?;
+    let start = wait::wait_for_bootstrap_quorum(settings, dialer, &initial_member, obstacle, status).await?;
+    if let Some(old) = predecessors.filter(|_| start == Start::WithNewCluster) {
+        old.replace(identity.cluster, dialer, &settings.confirmed_new_cluster).await?;
+    }
     status.clear();
     if start == Start::Added {
         router.close();

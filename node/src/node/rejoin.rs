@@ -1,6 +1,6 @@
 //! Queries the other members before a restarted member votes or acknowledges anything: was its data directory restored
-//! from an older copy, is it still a member, does its data belong to this cluster's history, and does this version
-//! support the cluster's feature level?
+//! from an older copy, is it still a member, was its cluster replaced, does its data belong to this cluster's
+//! history, and does this version support the cluster's feature level?
 //!
 //! The wait is short. After a power failure of all members, none can answer yet, and a lone member must still serve its
 //! data. What is missing then arrives with the first message of any other member (`raft/membership/acknowledged.rs`).
@@ -64,6 +64,9 @@ pub async fn confirm_with_peers(
             let has_enough = went_back.is_none() && has_required_answers(&answers, voters);
             let time_limit = if has_enough { LATE_ANSWER_TIMEOUT } else { TIMEOUT };
             let Ok(Some(answer)) = rt::timeout(time_limit, queries.next()).await else { break };
+            if let Some(replacement) = peers.replacement_in(&answer) {
+                return Err(StartError::Replaced(replacement));
+            }
             if answer.cluster_id != resolved.identity.cluster.0 || answer.member_id == resolved.identity.member.0 {
                 continue;
             }

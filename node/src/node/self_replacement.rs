@@ -41,8 +41,8 @@ use crate::raft::peer_client;
 pub const REJOINING: &str = "REJOINING";
 const REJOINED: &str = "REJOINED";
 /// What belongs to the old id, with copies and temporary files. The directories may also have an operator's files.
-const MEMBER_FILES: [&str; 8] =
-    ["IDENTITY", "BOOTSTRAP", "ACKNOWLEDGED", "RESTORE", "WAL-CREATED", "state", "snapshots", "incoming"];
+const MEMBER_FILES: [&str; 9] =
+    ["IDENTITY", "BOOTSTRAP", "ACKNOWLEDGED", "RESTORE", "ORIGIN", "WAL-CREATED", "state", "snapshots", "incoming"];
 const MEMBER_FILE_SUFFIXES: [&str; 6] = ["", ".copy", ".tmp", ".copy.tmp", ".damaged", ".unconfirmed"];
 
 /// How long to wait for a leader, which may only be elected now.

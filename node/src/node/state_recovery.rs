@@ -16,8 +16,8 @@ use holdfast_proto::status_text::START_NEEDS_REPAIR;
 use holdfast_store::storage::{EngineError, Store};
 use holdfast_store::wal;
 
+use super::first_state::marker;
 use super::open::{OpenContext, ResolvedIdentity, open_log, spawn_disk_work};
-use super::restore::marker;
 use super::startup::status::StartupStatus;
 use super::{StartError, bootstrap};
 use crate::node::io::Io;

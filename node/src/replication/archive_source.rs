@@ -9,6 +9,7 @@ use holdfast_base::types::{LogId, Revision};
 use holdfast_proto::log::followed_entry::Payload;
 use holdfast_proto::log::replication_change::Change;
 use holdfast_proto::log::{Epoch, Follow, FollowProgress, FollowedEntry, Import, Replication};
+use holdfast_proto::peer::ClusterReplacement;
 use holdfast_proto::v1::ReplicatedCluster;
 use holdfast_store::state::replication::{members_of, next_import};
 use holdfast_store::state::{self, CommittedPayload};
@@ -26,8 +27,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Of the entries in one command, as in a batch of the primary. A larger entry gets its own.
 const FOLLOW_BYTES_MAX: usize = 512 * 1024;
 const FOLLOW_ENTRIES_MAX: usize = 1024;
-/// An idle primary records the end of its log every 5 s.
-const SILENCE_MIN: Duration = Duration::from_secs(15);
 const IMPORT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct ArchiveSource<'a> {
@@ -37,15 +36,15 @@ pub(super) struct ArchiveSource<'a> {
     /// A promotion that ends the epoch.
     next_epoch: Option<Epoch>,
     checked_at: Option<rt::Instant>,
-    /// The last search for a restored primary, and its timeline.
-    restored: Option<(rt::Instant, Option<String>)>,
+    /// The restored cluster that has taken the primary's place.
+    replacement: Option<ClusterReplacement>,
     /// Otherwise it reads on where a forced promotion has left the history.
     follows_forks: bool,
 }
 
 impl<'a> ArchiveSource<'a> {
     pub fn new(replicator: &'a Replicator) -> Self {
-        Self { replicator, reader: None, next_epoch: None, checked_at: None, restored: None, follows_forks: true }
+        Self { replicator, reader: None, next_epoch: None, checked_at: None, replacement: None, follows_forks: true }
     }
 
     #[must_use]
@@ -64,7 +63,7 @@ impl<'a> ArchiveSource<'a> {
     }
 
     /// After a demotion, either cluster may be promoted, and the archive of the other may be away.
-    async fn find_next_epoch(&self, row: &Replication) -> Result<Option<Epoch>, ArchiveError> {
+    async fn find_next_epoch(&mut self, row: &Replication) -> Result<Option<Epoch>, ArchiveError> {
         let mut result = Ok(None);
         for cluster in row.successor().into_iter().chain(row.primary()) {
             let finding = self.find_next_epoch_at(cluster, row);
@@ -78,12 +77,14 @@ impl<'a> ArchiveSource<'a> {
     }
 
     async fn find_next_epoch_at(
-        &self,
+        &mut self,
         cluster: &ReplicatedCluster,
         row: &Replication,
     ) -> Result<Option<Epoch>, ArchiveError> {
         let archive = self.replicator.archive_of(cluster)?;
-        let (mut listed, number) = (archive.list_epochs().await?, row.epoch_number().saturating_add(1));
+        let (mut listed, replacement) = archive.list_epochs_and_replacement().await?;
+        self.replacement = replacement.or(self.replacement.take());
+        let number = row.epoch_number().saturating_add(1);
         // A delayed secondary comes to the others later.
         listed.retain(|entry| entry.number <= number);
         let origin = self.replicator.origin();
@@ -99,24 +100,6 @@ impl<'a> ArchiveSource<'a> {
             }
         }
         Ok(None)
-    }
-
-    /// A primary that is restored goes on in another timeline, which no record names. Empty without a sign of that.
-    async fn explain_silence(&mut self, row: &Replication) -> String {
-        let Some((_, tail)) = &self.reader else { return String::new() };
-        let progress = row.progress();
-        let SourceEnd { unix_ms, written_unix_ms, .. } = tail.end();
-        let last_unix_ms = progress.map_or(0, |it| it.complete_unix_ms).max(unix_ms).max(written_unix_ms);
-        if Duration::from_millis(rt::wall_unix_ms().saturating_sub(last_unix_ms)) < SILENCE_MIN {
-            return String::new();
-        }
-        if self.restored.as_ref().is_none_or(|(at, found)| found.is_none() && rt::elapsed_since(*at) > SILENCE_MIN) {
-            let found = within(STORE_TIMEOUT, tail.archive().find_restored()).await;
-            self.restored = Some((rt::now(), found.unwrap_or_default()));
-        }
-        let explain =
-            |timeline| format!("the primary was restored as {timeline}, which is neither followed nor stopped");
-        self.restored.iter().flat_map(|(_, found)| found).map(explain).collect()
     }
 
     /// The entries after the position, up to `last_index`.
@@ -210,7 +193,7 @@ impl Source for ArchiveSource<'_> {
         if self.reader.as_ref().is_none_or(|(epoch, _)| *epoch != row.epoch_number()) {
             let archive = self.replicator.archive_of(&row.primary().cloned().unwrap_or_default())?;
             self.reader = Some((row.epoch_number(), LogTail::new(archive)));
-            (self.next_epoch, self.checked_at, self.restored) = (None, None, None);
+            (self.next_epoch, self.checked_at, self.replacement) = (None, None, None);
         }
         let is_check_due = self.checked_at.is_none_or(|at| rt::elapsed_since(at) >= CHECK_INTERVAL);
         if is_check_due || row.successor().is_some() {
@@ -236,7 +219,9 @@ impl Source for ArchiveSource<'_> {
         }
         match Self::next_entries(tail, row, (last_index, until_unix_ms)).await? {
             Next::Wait(progress) => {
-                Ok(Next::Wait(FollowProgress { problem: self.explain_silence(row).await, ..progress }))
+                let explain = |by| format!("the primary was replaced by {by}; create this secondary again");
+                let problem = self.replacement.as_ref().map(explain).unwrap_or_default();
+                Ok(Next::Wait(FollowProgress { problem, ..progress }))
             }
             next => Ok(next),
         }

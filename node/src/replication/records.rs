@@ -1,5 +1,5 @@
 //! Keeps the records of promotions in the archives (`archive/epochs.rs`), and stops a primary that finds the mark of a
-//! forced one.
+//! forced one. Stops a member that finds the mark of a restore there (`archive/lineage.rs`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use holdfast_proto::log::{Epoch, Replication};
 use holdfast_proto::v1::{Fork, ReplicatedCluster};
 
 use super::{PROPOSAL_TIMEOUT, ReplicationError, Replicator, STORE_TIMEOUT, within};
-use crate::archive::{Archive, ArchiveError};
+use crate::archive::{Archive, ArchiveError, EpochEntry};
 use crate::member::Deadline;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -40,6 +40,11 @@ pub(super) async fn run(replicator: Arc<Replicator>) {
                 if !matches!(checked.await, Err(ReplicationError::Request(_))) {
                     role.set_in_doubt(false);
                 }
+            } else if replicator.member().replica().live_leader().is_none()
+                && let Some(archive) = replicator.own_archive()
+            {
+                // This member still answers serializable reads.
+                let _reported_by_archiver = replicator.list_unless_replaced(&archive, BACKGROUND_TIMEOUT).await;
             }
             rt::sleep(rt::periodic_pause(if role.is_in_doubt() { FIRST_INTERVAL } else { POLL_INTERVAL })).await;
         }
@@ -73,14 +78,22 @@ impl Replicator {
         Some(self.deps.archiver.as_ref()?.archive().ok()?.without_retries())
     }
 
+    /// The epochs in this cluster's archive. Stops the member if a restore has replaced its cluster.
+    async fn list_unless_replaced(&self, own: &Archive, timeout: Duration) -> Result<Vec<EpochEntry>, ArchiveError> {
+        match within(timeout, own.list_epochs_and_replacement()).await? {
+            (_, Some(replacement)) => self.member().stop_as_replaced(&replacement).await,
+            (listed, None) => Ok(listed),
+        }
+    }
+
     /// Records the present epoch in this cluster's archive. If that has a later forced promotion, a primary stops, and
     /// another cluster passes the mark on.
     pub(super) async fn check_records(&self, timeout: Duration) -> Result<(), ReplicationError> {
         let Some(archive) = self.own_archive() else { return Ok(()) };
+        let listed = self.list_unless_replaced(&archive, timeout).await?;
         if self.member().feature_level()? < FeatureLevel::REPLICATION {
             return Ok(());
         }
-        let listed = within(timeout, archive.list_epochs()).await?;
         let row = self.member().replication();
         // Not `last_jump`, because a superseded cluster may still have to pass the mark on.
         let applied_jump = row.fork().map_or(0, |fork| fork.first_revision);

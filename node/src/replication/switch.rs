@@ -171,6 +171,7 @@ impl Replicator {
         check_epoch(&before, epoch)?;
         let until = Some(force.at_unix_ms).filter(|at| *at > 0).unwrap_or(u64::MAX);
         self.plan_fork(&before, &force, 0)?;
+        self.check_not_replaced(&before).await?;
         // A dry run must not end the delay.
         let is_preview = force.dry_run && before.delay_ms() > 0;
         let (complete_unix_ms, problem) = self.drain(until, is_preview, deadline).await?;
@@ -193,6 +194,16 @@ impl Replicator {
                 promoted => return promoted.map(|()| None),
             }
         }
+    }
+
+    /// A restored cluster that continues the primary's history would not find the mark of this promotion.
+    async fn check_not_replaced(&self, row: &Replication) -> Done {
+        let Some(archive) = row.primary().and_then(|primary| self.archive_of(primary).ok()) else { return Ok(()) };
+        let Ok(Some(by)) = super::within(STORE_TIMEOUT, archive.find_replacement()).await else { return Ok(()) };
+        reject(format!(
+            "the primary was replaced by the restored cluster {by}; if that is lost too, restore a snapshot of this \
+             cluster with --new-primary"
+        ))
     }
 
     /// Applies the writes from before `until` that the primary's archive has. Returns the time before which it has all,

@@ -2,12 +2,14 @@
 
 use futures::StreamExt as _;
 use holdfast_base::env::RealDisk;
+use holdfast_base::types::{FeatureLevel, Revision};
 use holdfast_client::Error;
 use holdfast_jepsen::testbed::process::{
     CommandOutput, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, holdfastctl_bin, run,
 };
+use holdfast_store::state::RevisionJump;
 
-use super::fixture::{Store, archived, expect, started};
+use super::fixture::{Store, archived, expect, offered_code, started};
 
 /// Above the revision of any clock in this century.
 const FAR: i64 = 1_000_000_000_000_000;
@@ -20,6 +22,14 @@ async fn put(cluster: &ProcessCluster, value: &str) -> i64 {
 fn serve(cluster: &ProcessCluster, flags: &[String]) -> CommandOutput {
     let args = [&cluster.args(0), flags].concat();
     tokio::task::block_in_place(|| run(&holdfast_bin(), &args, "", WAIT_TIMEOUT))
+}
+
+/// Makes a restored member begin ahead of the clock, as earlier versions did with a large `--bump-revision`.
+fn jump_far(dir: &std::path::Path) {
+    let io = holdfast_node::node::io::Io::real();
+    let store = holdfast_store::storage::Store::open(io.engines, io.disk, dir, FeatureLevel::SUPPORTED).unwrap();
+    RevisionJump { issued: Revision(0), at_least: Revision(FAR) }.store(&*store.engine()).unwrap();
+    store.engine().flush().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,11 +45,15 @@ async fn second_restore_repeats_no_revision_and_no_old_log() {
 
     let mut lost = put(&cluster, "good").await;
     archived(&cluster).await;
-    for flags in ["", " --bump-revision 5", &format!(" --bump-revision {FAR}")] {
+    for (flags, is_ahead) in [("", false), (" --bump-revision 5", false), ("", true)] {
         cluster.kill9(0);
         cluster.wipe(0);
         expect(&restore(&format!(" --wal-dir {}", wal_dir.display())), 1, &["old wal found"]);
+        expect(&restore(&format!(" --bump-revision {FAR}")), 1, &["ahead of the clock"]);
         expect(&restore(flags), 0, &[]);
+        if is_ahead {
+            jump_far(cluster.data_dir(0));
+        }
         expect(&serve(&cluster, &[]), 1, &["old wal found"]);
         std::fs::remove_dir_all(&wal_dir).unwrap();
         cluster.restart(0).await;
@@ -87,7 +101,7 @@ async fn empty_cluster_beside_earlier_data_needs_a_confirmation() {
     cluster.wipe(0);
     let rejected = serve(&cluster, &[]);
     expect(&rejected, 1, &["earlier data found", "has the archive of"]);
-    let code: String = rejected.err().split_once("--confirm-new-cluster ").unwrap().1.chars().take(12).collect();
+    let code = offered_code(&rejected.err());
     cluster.add_flag(0, &format!("--confirm-new-cluster={code}"));
     cluster.restart(0).await;
     archived(&cluster).await;
@@ -123,6 +137,7 @@ async fn member_whose_directory_was_moved_away_joins_its_running_cluster() {
     (0..3).for_each(|node| cluster.kill9(node));
     for node in 1..3 {
         cluster.wipe(node);
+        cluster.add_flag(node, "--confirm-new-cluster=always");
         cluster.spawn(node);
     }
     cluster.wait_leader(None).await;

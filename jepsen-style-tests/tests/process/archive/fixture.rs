@@ -115,3 +115,17 @@ pub fn objects(store: &Store, dir: &str) -> Vec<PathBuf> {
     files.sort();
     files
 }
+
+/// Empty members with `--join`, which wait for `init`.
+pub fn empty_members(spec: &ProcessClusterSpec) -> ProcessCluster {
+    let mut cluster = ProcessCluster::prepare(spec);
+    (0..cluster.len()).for_each(|node| cluster.use_join(node));
+    (0..cluster.len()).for_each(|node| cluster.spawn(node));
+    cluster
+}
+
+/// The code of `--confirm-new-cluster` that an error offers.
+pub fn offered_code(error: &str) -> String {
+    let (_, rest) = error.split_once("--confirm-new-cluster ").expect("a code");
+    rest.chars().take_while(|letter| letter.is_ascii_alphanumeric() || *letter == '-').collect()
+}

@@ -3,11 +3,13 @@
 //! HOLDFAST_TEST_ARCHIVE_URL and HOLDFAST_TEST_ARCHIVE_OPTIONS name an object store and its options file.
 //! `make archive` starts one, and also runs the measurements.
 
+mod choices;
 mod earlier_data;
 pub(crate) mod encryption;
 mod faults;
 pub(crate) mod fixture;
 mod measurements;
+mod replaced;
 mod restores;
 mod runbooks;
 mod targets;

@@ -1,5 +1,6 @@
 //! Two of three members lose their disks and restart with the flags that bootstrapped the cluster; the third has the
-//! data. If they reach it, they do not bootstrap. If not, the third does not serve beside the new cluster.
+//! data. They bootstrap only with a confirmation, and only if they do not reach it. The third does not serve beside the
+//! new cluster.
 
 use std::time::Duration;
 
@@ -31,7 +32,10 @@ fn lose_disks(cluster: &mut ProcessCluster) {
 }
 
 async fn found_anew(cluster: &mut ProcessCluster) {
-    (0..SURVIVOR).for_each(|index| cluster.spawn(index));
+    for index in 0..SURVIVOR {
+        cluster.add_flag(index, "--confirm-new-cluster=always");
+        cluster.spawn(index);
+    }
     for index in 0..SURVIVOR {
         cluster.wait_for_log(index, READY).await;
     }

@@ -21,7 +21,7 @@ use crate::under_many_seeds;
 
 /// After this time an event is considered not to happen.
 const A_WHILE: Duration = Duration::from_secs(10);
-const TEN_YEARS_MS: i64 = 10 * 365 * 24 * 3_600_000;
+pub(super) const TEN_YEARS_MS: i64 = 10 * 365 * 24 * 3_600_000;
 
 /// Three nodes, on each of which `init` runs again and again.
 fn start(trace: &Trace) -> SimCluster {
@@ -37,7 +37,7 @@ fn lose_disk(cluster: &SimCluster, node: NodeIndex) {
 }
 
 /// Until the first `voters` nodes are the only members, and all vote.
-async fn wait_for_voters(cluster: &SimCluster, voters: usize) {
+pub(super) async fn wait_for_voters(cluster: &SimCluster, voters: usize) {
     wait_for(cluster, "all members to vote", |cluster| {
         assert_eq!((0..cluster.len()).find_map(|node| cluster.take_halted(node)), None, "node halted");
         let ids: Option<Vec<_>> = (0..voters).map(|node| Some(cluster.server(node)?.member().member_id())).collect();

@@ -1,21 +1,21 @@
 //! The cluster's feature level (`types/feature_level.rs`): an operator raises it at the end of a rolling upgrade. The
-//! initial members of a new cluster raise it themselves.
+//! initial members of a new cluster raise it themselves, before they serve.
 
 use std::time::Duration;
 
 use holdfast_base::rt;
 use holdfast_base::types::FeatureLevel;
-use holdfast_proto::log::{Command, outcome};
+use holdfast_proto::log::Command;
 use holdfast_store::state::command;
 
 use crate::control::Membership;
 use crate::member::{Deadline, RequestError};
-use crate::raft::MemberList;
+use crate::raft::MemberEntry;
 
-/// How long the initial members wait for one another. Later ones may belong to a rolling upgrade.
-const INITIAL_MEMBERS_TIMEOUT: Duration = Duration::from_secs(600);
-/// Polling interval while they start.
-const INITIAL_MEMBERS_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a new cluster waits until all initial members have published their levels.
+const INITIAL_MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Polling interval meanwhile. Clients wait.
+const INITIAL_MEMBERS_INTERVAL: Duration = Duration::from_millis(20);
 const PROPOSAL_TIMEOUT_MS: u64 = 5_000;
 
 impl Membership {
@@ -26,31 +26,20 @@ impl Membership {
         Ok(command::raise_feature_level(levels.max().unwrap_or(FeatureLevel::FIRST)))
     }
 
-    /// Raises a new cluster to the highest level that all its initial members support. Gives up if one does not start:
-    /// then an operator can raise it.
+    /// Proposes the level of a new cluster until this member has applied one. Returns at once in any other cluster.
     pub async fn raise_initial_level(&self) {
         let started = rt::now();
-        while rt::elapsed_since(started) < INITIAL_MEMBERS_TIMEOUT {
-            let level = self.member.applied_members().map_or(FeatureLevel::default(), |members| lowest_level(&members));
-            if level > FeatureLevel::default() {
-                // A secondary has the level of its primary.
-                let is_secondary = !self.member.replication().is_primary();
-                if is_secondary || self.member.feature_level().is_ok_and(|current| current >= level) {
-                    return;
-                }
-                let raise = command::as_internal(command::raise_feature_level(level));
-                let raised = self.writes.propose(raise, Deadline::after_ms(PROPOSAL_TIMEOUT_MS)).await;
-                if let Ok(Some(outcome::Result::RaiseFeatureLevel(raised))) = raised.map(|outcome| outcome.result) {
-                    tracing::info!(event = "upgrade", feature_level = raised.level, "feature level of new cluster set");
-                    return;
-                }
+        while let Some(level) = self.health.awaited_initial_level() {
+            let members = self.member.applied_members().unwrap_or_default().members;
+            if members.iter().all(MemberEntry::has_published) || rt::elapsed_since(started) >= INITIAL_MEMBERS_TIMEOUT {
+                let raise = command::as_internal(command::set_initial_level(level));
+                let _checked_below = self.writes.propose(raise, Deadline::after_ms(PROPOSAL_TIMEOUT_MS)).await;
+            }
+            if self.health.awaited_initial_level().is_none() {
+                let feature_level = self.member.feature_level().unwrap_or_default().0;
+                return tracing::info!(event = "upgrade", feature_level, "feature level of new cluster set");
             }
             rt::sleep(INITIAL_MEMBERS_INTERVAL).await;
         }
     }
-}
-
-/// The highest level that all members support; 0 while one has not started.
-fn lowest_level(members: &MemberList) -> FeatureLevel {
-    members.members.iter().map(|view| view.member.feature_level).min().unwrap_or_default()
 }

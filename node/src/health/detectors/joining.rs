@@ -3,19 +3,19 @@
 //! Before that, its state is empty or of any age: keys are missing, and authentication may not be enabled yet. An added
 //! member waits for the entry that added it. An initial member is in the very first entry, so it waits for the one with
 //! its client URLs. A restored member also waits for the first revision of its cluster, and after `init`
-//! all members wait until a majority votes.
+//! all members wait until a majority votes. Members with `--initial-cluster` wait for the cluster's feature level.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_base::rt;
-use holdfast_base::types::Condition;
+use holdfast_base::types::{Condition, FeatureLevel, Revision};
 use holdfast_store::mvcc;
 use holdfast_store::state::{self, RevisionJump};
 
 use super::HOLD_TIME;
 use crate::health::Health;
-use crate::raft::MemberList;
+use crate::raft::{MemberEntry, MemberList};
 
 impl Health {
     /// Whether this member has yet to catch up for the first time.
@@ -24,7 +24,11 @@ impl Health {
             return true;
         }
         // Damage may hide that it has joined, and has its own errors.
-        if self.has_joined.load(Ordering::Relaxed) || !self.member.applier().corrupt_entries.is_empty() {
+        let is_damaged = || !self.member.applier().corrupt_entries.is_empty();
+        if self.awaited_initial_level().is_some() && !is_damaged() {
+            return true;
+        }
+        if self.has_joined.load(Ordering::Relaxed) || is_damaged() {
             return false;
         }
         let Ok(applied) = state::membership(self.member.store().engine().view().as_ref()) else { return false };
@@ -36,6 +40,23 @@ impl Health {
         let has_joined = has_joined && !members.is_forming();
         self.has_joined.fetch_or(has_joined, Ordering::Relaxed);
         !has_joined
+    }
+
+    /// The level that a new cluster has yet to get: the highest that all members support that have started. `None` if
+    /// one of them has an earlier version, because that one raises the level.
+    pub fn awaited_initial_level(&self) -> Option<FeatureLevel> {
+        if self.has_initial_level.load(Ordering::Relaxed) {
+            return None;
+        }
+        let member = &self.member;
+        // Damage has its own errors.
+        let is_new = member.feature_level().ok()? == FeatureLevel::FIRST && member.revision().ok()? == Revision::FIRST;
+        let started = member.applied_members().ok()?.members.into_iter().filter(MemberEntry::has_published);
+        let own = member.applier().state_machine.supported;
+        let level = started.map(|entry| entry.member.feature_level).fold(own, FeatureLevel::min);
+        let is_awaited = is_new && level >= FeatureLevel::INITIAL_LEVEL;
+        self.has_initial_level.fetch_or(!is_awaited, Ordering::Relaxed);
+        is_awaited.then_some(level)
     }
 
     /// Delays a request while this member is joining, in its first seconds only, and by `hold_max` at most.

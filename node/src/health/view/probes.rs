@@ -13,7 +13,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use holdfast_base::rt;
 use holdfast_base::types::{Condition, MemberId};
-use holdfast_proto::peer::{HelloRequest, HelloResponse};
+use holdfast_proto::peer::{ClusterReplacement, HelloRequest, HelloResponse};
 use holdfast_proto::status_text::STARTING;
 use tonic::Status;
 
@@ -46,6 +46,8 @@ enum ProbeError {
     Timeout,
     /// The address belongs to another member or cluster now.
     OtherMember,
+    /// A restore has replaced this member's cluster.
+    Replaced(ClusterReplacement),
     Url(Status),
     Status(Status),
 }
@@ -64,16 +66,18 @@ pub async fn run(health: Arc<Health>) {
         }
         health.update_upstreams();
     };
-    probe_all(health.member.peers(), &health.view, || !health.has(Condition::NoLeader), on_result).await;
+    let has_leader = || !health.has(Condition::NoLeader);
+    let replacement = probe_all(health.member.peers(), &health.view, has_leader, on_result).await;
+    health.member.stop_as_replaced(&replacement).await
 }
 
-/// Calls `on_result` after each change of the view.
+/// Calls `on_result` after each change of the view. Returns only if an answer shows that the cluster was replaced.
 async fn probe_all(
     peers: &PeerPool,
     view: &ClusterView,
     has_leader: impl Fn() -> bool,
     on_result: impl Fn(MemberId, Option<&HelloResponse>),
-) {
+) -> ClusterReplacement {
     let (mut running, mut results, mut removed_at) = (BTreeSet::new(), FuturesUnordered::new(), BTreeMap::new());
     let (mut next_round, mut answered_at) = (Deadline::after(Duration::ZERO), BTreeMap::<Probe, _>::new());
     loop {
@@ -97,6 +101,7 @@ async fn probe_all(
                 running.remove(&probe);
                 record_connection(peers, &probe, &result);
                 match result {
+                    Err(ProbeError::Replaced(replacement)) => return replacement,
                     Ok(_) => _ = answered_at.insert(probe.clone(), sent_at),
                     Err(_) => answered_at.retain(|answered, _| answered.member != probe.member),
                 }
@@ -109,11 +114,11 @@ async fn probe_all(
                     on_result(probe.member, view.report(probe.member).as_ref().map(|report| &*report.status));
                 }
             }
-            std::future::pending::<()>().await;
+            std::future::pending().await
         };
         tokio::select! {
             biased;
-            () = take_results => {}
+            replacement = take_results => return replacement,
             () = view.wakeup.notified() => {}
             () = rt::sleep(next_round.remaining().min(rt::periodic_pause(view.interval()))) => {}
         }
@@ -138,6 +143,9 @@ async fn send(peers: &PeerPool, view: &ClusterView, probe: &Probe) -> Result<Hel
     // Longer than other queries, because a connection is given up after it.
     let answer = rt::timeout(view.answer_timeout * 5 / 2, Box::pin(client.hello(request))).await;
     let status = answer.map_err(|_elapsed| ProbeError::Timeout)?.map_err(ProbeError::Status)?.into_inner();
+    if let Some(replacement) = peers.replacement_in(&status) {
+        return Err(ProbeError::Replaced(replacement));
+    }
     if peers.is_answer_of(probe.member, &status) { Ok(status) } else { Err(ProbeError::OtherMember) }
 }
 
@@ -152,7 +160,7 @@ fn record_connection(peers: &PeerPool, probe: &Probe, result: &Result<HelloRespo
             }
             true
         }
-        Err(ProbeError::OtherMember) => {
+        Err(ProbeError::OtherMember | ProbeError::Replaced(_)) => {
             peers.record_other_member(*id, url);
             false
         }
@@ -176,7 +184,7 @@ fn is_removal(result: &Result<HelloResponse, ProbeError>) -> bool {
 fn describe(error: ProbeError) -> String {
     match error {
         ProbeError::Timeout => "no answer".to_owned(),
-        ProbeError::OtherMember => "another member answers there".to_owned(),
+        ProbeError::OtherMember | ProbeError::Replaced(_) => "another member answers there".to_owned(),
         ProbeError::Url(status) | ProbeError::Status(status) => status.message().to_owned(),
     }
 }

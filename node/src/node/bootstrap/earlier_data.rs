@@ -8,8 +8,6 @@
 //! | a timeline at `--archive-url`, or no answer from there | a bootstrap | restore, or confirm |
 //!
 //! With `--join`, all but the first sign stop only an `init` without a restore.
-//!
-//! The confirmation is a checksum of the signs, so one that stays in a configuration file does not cover the next loss.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,16 +17,15 @@ use holdfast_base::env::Disk;
 use holdfast_base::rt;
 use holdfast_store::wal::Wal;
 
+use super::{CONFIRM_ALWAYS, confirmation_code, confirms};
 use crate::archive::Archive;
 use crate::node::data_dir::identity::NodeIdentity;
+use crate::node::first_state::marker::{self, RestoreMarker};
 use crate::node::io::Io;
 use crate::node::open::spawn_disk_work;
-use crate::node::restore::marker::{self, RestoreMarker};
 use crate::node::settings::Settings;
 use crate::node::{StartError, has_data};
 
-/// The value of `--confirm-new-cluster` for all signs.
-const CONFIRM_ALWAYS: &str = "always";
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Names that are checked in one directory.
 const NAMES_MAX: usize = 256;
@@ -58,7 +55,7 @@ pub async fn reject_old_wal(settings: &Settings, io: &Io) -> Result<(), StartErr
 /// For an initial member. Fails if its path is wrong. Returns the other signs, which count only if no other member has
 /// started the cluster: call it before they are queried, because a new cluster soon has a timeline too.
 pub async fn check(settings: &Settings, io: &Io) -> Result<Option<EarlierData>, StartError> {
-    if settings.confirmed_new_cluster == CONFIRM_ALWAYS {
+    if confirms(&settings.confirmed_new_cluster, CONFIRM_ALWAYS) {
         return Ok(None);
     }
     let (disk, own) = (Arc::clone(&io.disk), settings.clone());
@@ -84,7 +81,7 @@ pub async fn signs_on_disk(settings: &Settings, io: &Io) -> Result<Vec<String>, 
 
 /// For an `init` without a restore. `signs` are those on the disks of all members.
 pub async fn check_init(settings: &Settings, io: &Io, signs: Vec<String>, confirmation: &str) -> Result<(), String> {
-    if [confirmation, &settings.confirmed_new_cluster].contains(&CONFIRM_ALWAYS) {
+    if confirms(confirmation, CONFIRM_ALWAYS) || confirms(&settings.confirmed_new_cluster, CONFIRM_ALWAYS) {
         return Ok(());
     }
     unconfirmed(settings, io, signs, confirmation).await.map_or(Ok(()), |EarlierData { signs, code }| {
@@ -103,9 +100,9 @@ fn dir_signs(misplaced: &[PathBuf], moved: &[PathBuf]) -> Vec<String> {
 async fn unconfirmed(settings: &Settings, io: &Io, mut signs: Vec<String>, confirmation: &str) -> Option<EarlierData> {
     let (archive_sign, detail) = archive_sign(settings, io).await.unzip();
     signs.extend(archive_sign);
-    let code = format!("new-{:08x}", crc32fast::hash(signs.join("\n").as_bytes()));
+    let code = confirmation_code("new", signs.join("\n").as_bytes());
     let found = EarlierData { signs: signs.join(", ") + &detail.unwrap_or_default(), code };
-    (!signs.is_empty() && found.code != confirmation).then_some(found)
+    (!signs.is_empty() && !confirms(confirmation, &found.code)).then_some(found)
 }
 
 /// Any timeline counts, because a restore or a change of members gives a cluster another id than its settings do. The

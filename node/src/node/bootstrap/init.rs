@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   all members of --join answer, are empty, and have the same list
-//!     --> the first one with the role `data` writes the first state: empty, restored, or that of a secondary
+//!     --> the first one with the role `data` writes the first state (creation.rs)
 //!     --> it starts as the only voter; the others are in its membership, without a vote
 //!     --> they join like any empty member; clients are served once a majority votes
 //! ```
@@ -10,9 +10,8 @@
 //! One member decides, with one rename. So an `init` that is interrupted, repeated, or run twice at once creates either
 //! no cluster or one. CockroachDB's `init` has the same shape.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,30 +19,26 @@ use futures::future::join_all;
 use holdfast_base::env::Disk;
 use holdfast_base::types::{ClusterId, MemberRole};
 use holdfast_base::{mutant_active, rt};
-use holdfast_proto::encryption::Key;
 use holdfast_proto::peer::bootstrap_client::BootstrapClient;
-use holdfast_proto::peer::init_request::{Archive as ArchiveSource, Source};
 use holdfast_proto::peer::init_response::{Created, Result as InitResult};
-use holdfast_proto::peer::{Blank, EmptyMember, InitRequest, MemberInfo};
+use holdfast_proto::peer::{Blank, EmptyMember};
 use tonic::{Code, Status};
 
+use super::HELLO_TIMEOUT;
+use super::creation::Creation;
 use super::service::{BootstrapService, InitCall};
-use super::{HELLO_TIMEOUT, earlier_data};
-use crate::archive::{Archive, ArchiveStore, Progress, check_url, read_key_file};
-use crate::etcd_snapshot::{DigestCheck, is_encrypted};
+use crate::archive::Progress;
 use crate::net::{self, Dialer};
 use crate::node::StartError;
+use crate::node::first_state::marker;
 use crate::node::io::Io;
 use crate::node::open::spawn_disk_work;
-use crate::node::restore::{
-    self, ArchiveRestoreOptions, NewCluster, NewRevisions, RestoreError, RestoreOptions, SecondaryOptions, marker,
-};
 use crate::node::settings::Settings;
 
 /// Below the data directory: a data directory that is being written, and one that is complete.
 const UNFINISHED: &str = "first-state.tmp";
 const FINISHED: &str = "first-state";
-const STATE: &str = "state";
+pub(super) const STATE: &str = "state";
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why no cluster is created.
@@ -70,10 +65,12 @@ pub async fn answer(
         Ok(members) => {
             let progress = Progress::default();
             progress.begin("checking for earlier data", 0);
+            service.set_creating(Some(&request));
+            let creation = Creation { settings, io, dialer, request: &request, members: &members, progress: &progress };
             let created = tokio::select! {
                 biased;
                 never = show_progress(service, &progress) => never,
-                created = Box::pin(create(settings, io, &request, &members, &progress)) => created,
+                created = Box::pin(creation.run(settings.data_dir.join(UNFINISHED))) => created,
             };
             let (disk, dir, is_created) = (Arc::clone(&io.disk), settings.data_dir.clone(), created.is_ok());
             spawn_disk_work(move || {
@@ -107,7 +104,7 @@ pub async fn answer(
 
 async fn show_progress<T>(service: &BootstrapService, progress: &Progress) -> T {
     loop {
-        service.set_creating(Some(progress.now().to_string()));
+        service.show_step(&progress.now().to_string());
         rt::sleep(PROGRESS_INTERVAL).await;
     }
 }
@@ -184,164 +181,6 @@ fn initial_members(
     match members.first().map(EmptyMember::role) {
         Some(MemberRole::Data) => Ok(members),
         _ => Err(Rejection::Final("no member of --join has --role data".to_owned())),
-    }
-}
-
-/// Writes a data directory for this member into [`UNFINISHED`].
-async fn create(
-    settings: &Settings,
-    io: &Io,
-    request: &InitRequest,
-    members: &[EmptyMember],
-    progress: &Progress,
-) -> Result<Created, String> {
-    let (disk, state) = (Arc::clone(&io.disk), settings.data_dir.join(STATE));
-    if on_disk(move || Ok(disk.exists(&state).unwrap_or(true))).await? {
-        return Err(format!("{} has a state, but no identity; empty it", settings.data_dir.display()));
-    }
-    let awaited = |member: &EmptyMember| MemberInfo {
-        id: rt::random_u64().max(1),
-        name: member.name.clone(),
-        peer_urls: member.peer_urls.clone(),
-        feature_level: member.feature_level,
-        is_pending_voter: true,
-        is_awaited: true,
-        ..MemberInfo::default()
-    };
-    let cluster = NewCluster {
-        members: BTreeMap::from([(settings.name.clone(), settings.advertise_peer_urls.clone())]),
-        awaited: members[1..].iter().map(awaited).collect(),
-        // Each cluster gets its own id, also if it has the flags of a lost one.
-        token: format!("{}@{:016x}", settings.cluster_name, rt::random_u64()),
-    };
-    let (name, data_dir, own_io) = (settings.name.clone(), settings.data_dir.join(UNFINISHED), io.clone());
-    match &request.source {
-        None => {
-            let signs =
-                members.iter().flat_map(|it| it.earlier_data.iter().map(|sign| format!("on {}, {sign}", it.name)));
-            earlier_data::check_init(settings, io, signs.collect(), &request.confirmation).await?;
-            let cluster = on_disk(move || restore::create_empty(&own_io, &name, &data_dir, &cluster)).await?;
-            Ok(Created { cluster_id: cluster.0, ..Created::default() })
-        }
-        Some(Source::SnapshotFile(file)) => {
-            progress.begin("reading the snapshot", 0);
-            let archive = settings.archive.as_ref().map(|archive| io.open_archive(&archive.location));
-            let (revisions, warning) = revisions(request, archive.as_ref()).await;
-            let (file, check) = (PathBuf::from(file), DigestCheck::Required);
-            let key_file = settings.store_access.keys.file.clone();
-            let keys = snapshot_keys(io, &file, key_file).await.map_err(|error| format!("on {name}: {error}"))?;
-            let is_unproven = keys.is_empty() && settings.store_access.keys.is_any();
-            let unproven = is_unproven.then(|| "the snapshot is not encrypted, so its origin is not proven".to_owned());
-            let options = RestoreOptions { file, check, keys, data_dir, wal_dir: None, name, cluster, revisions };
-            let restored = on_disk(move || restore::restore(&own_io, &options)).await;
-            let restored = restored.map_err(|error| format!("restore failed on {}: {error}", settings.name))?;
-            let point = format!("revision {}", restored.imported.revision);
-            Ok(Created {
-                cluster_id: restored.cluster.0,
-                point,
-                warnings: warning.into_iter().chain(unproven).collect(),
-            })
-        }
-        Some(Source::Follow(source)) => {
-            let seeding = async {
-                let (url, _, archive) = open_archive(settings, io, (&source.url, &source.timeline), progress).await?;
-                let plan = SecondaryOptions { url, delay_ms: source.delay_ms, name: name.clone(), data_dir, cluster };
-                restore::create_secondary(io, &archive, plan, progress).await.map_err(describe)
-            };
-            seeding.await.map_err(|error| format!("cannot follow, on {name}: {error}"))
-        }
-        Some(Source::Archive(source)) => {
-            let restoring = from_archive(settings, io, (request, source), cluster, progress);
-            restoring.await.map_err(|error| format!("restore failed on {name}: {error}"))
-        }
-    }
-}
-
-/// The member's master keys, if the snapshot is encrypted.
-async fn snapshot_keys(io: &Io, file: &Path, key_file: Option<PathBuf>) -> Result<Vec<Key>, String> {
-    let (disk, file) = (Arc::clone(&io.disk), file.to_owned());
-    let reading = rt::spawn_blocking(move || match key_file {
-        _ if !is_encrypted(&*disk, &file) => Ok(Vec::new()),
-        Some(key_file) => read_key_file(&*disk, &key_file),
-        None => Err("the snapshot is encrypted: start the members with its key as --archive-key-file".to_owned()),
-    });
-    reading.await.map_err(|error| error.to_string())?
-}
-
-/// The URL, its store, and the timeline in it.
-async fn open_archive(
-    settings: &Settings,
-    io: &Io,
-    (url, timeline): (&str, &str),
-    progress: &Progress,
-) -> Result<(String, ArchiveStore, Archive), String> {
-    let url = check_url(url).map_err(|expected| format!("invalid URL of the archive: expected {expected}"))?;
-    let store = io.open_archive(&settings.store_access.location(&url));
-    progress.begin("listing the archive", 0);
-    let timelines = Archive::timelines(&store).await.map_err(|error| error.to_string())?;
-    // A timeline begins with the ID of its cluster, which `init` has printed.
-    let is_wanted = |it: &&String| **it == timeline || it.starts_with(&format!("{timeline:0>16}-"));
-    let chosen: Vec<_> = timelines.iter().filter(|it| timeline.is_empty() || is_wanted(it)).collect();
-    let archive = match chosen.as_slice() {
-        [timeline] => Archive::new(&store, timeline).passing_unreadable(),
-        _ if timelines.is_empty() => return Err(format!("no archive in {url}; give the cluster's --archive-url")),
-        _ => {
-            return Err(format!(
-                "choose a --timeline of {url}: it has {}; `holdfast restore --from {url} --list` shows their times",
-                timelines.join(", ")
-            ));
-        }
-    };
-    Ok((url, store, archive))
-}
-
-async fn from_archive(
-    settings: &Settings,
-    io: &Io,
-    (request, source): (&InitRequest, &ArchiveSource),
-    cluster: NewCluster,
-    progress: &Progress,
-) -> Result<Created, String> {
-    let (_, store, archive) = open_archive(settings, io, (&source.url, &source.timeline), progress).await?;
-    let (revisions, warning) = revisions(request, Some(&store)).await;
-    let options = ArchiveRestoreOptions {
-        target: source.target.unwrap_or_default(),
-        data_dirs: vec![(settings.name.clone(), settings.data_dir.join(UNFINISHED))],
-        wal_dir: None,
-        cluster,
-        revisions,
-    };
-    let restored = restore::restore_archive(io, &archive, &options, progress).await.map_err(describe)?;
-    // A warning may go unread, and the cluster would take writes at once.
-    if !restored.is_complete {
-        return Err(format!(
-            "writes before the target may be missing: {}; the last provable point is {}; to accept it, use --to \
-             'revision {}'",
-            restored.warnings.join("; "),
-            restored.point,
-            restored.restored_revision
-        ));
-    }
-    let problems = restored.problems.iter().map(|problem| format!("archive damaged: {problem}"));
-    let warnings = problems.chain(restored.warnings).chain(warning).collect();
-    Ok(Created { cluster_id: restored.cluster.0, point: restored.point, warnings })
-}
-
-async fn revisions(request: &InitRequest, archive: Option<&ArchiveStore>) -> (NewRevisions, Option<String>) {
-    if request.keeps_revisions { (NewRevisions::Kept, None) } else { NewRevisions::jump(0, archive).await }
-}
-
-async fn on_disk<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, RestoreError> + Send + 'static,
-) -> Result<T, String> {
-    rt::spawn_blocking(work).await.map_err(|error| error.to_string())?.map_err(describe)
-}
-
-fn describe(error: RestoreError) -> String {
-    match error {
-        // Its advice names flags that `init` lacks.
-        RestoreError::Clock { behind, .. } => format!("{behind}; correct the clock"),
-        other => other.to_string(),
     }
 }
 

@@ -8,10 +8,13 @@
 //! ```
 //!
 //! `earlier_data.rs` keeps both ways from creating an empty cluster in the place of a lost one.
+//! `predecessors.rs` keeps a restored cluster from running beside the one that it replaces.
 
+mod creation;
 pub(super) mod earlier_data;
 mod init;
 pub(crate) mod join;
+pub(super) mod predecessors;
 pub(super) mod self_join;
 pub(super) mod service;
 pub(super) mod wait;
@@ -69,6 +72,20 @@ pub enum BootstrapError {
          and add it again"
     )]
     RolesUnsupported { level: u32 },
+}
+
+/// The value of `--confirm-new-cluster` that covers every code, but for the replacement of a running cluster.
+const CONFIRM_ALWAYS: &str = "always";
+
+/// What the operator gives as `--confirm-new-cluster`. It depends on `facts`, so a code that stays in a configuration
+/// file does not cover the next case.
+fn confirmation_code(kind: &str, facts: &[u8]) -> String {
+    format!("{kind}-{:08x}", crc32fast::hash(facts))
+}
+
+/// `confirmation` may have several codes, separated by commas.
+fn confirms(confirmation: &str, code: &str) -> bool {
+    confirmation.split(',').any(|given| given.trim() == code)
 }
 
 /// Rejects a data directory that belongs to another node.
@@ -164,7 +181,10 @@ struct Replies {
 
 /// The same, with the reasons of those that do not answer.
 async fn query_all_peers(settings: &Settings, dialer: &Dialer, question: HelloRequest) -> Replies {
-    let urls = other_urls(settings);
+    query_urls(&other_urls(settings), dialer, question).await
+}
+
+async fn query_urls(urls: &[String], dialer: &Dialer, question: HelloRequest) -> Replies {
     let queries = urls.iter().map(|url| async move {
         let answer = async {
             let mut client = peer_client(net::connect(url, dialer).map_err(|error| error.to_string())?);

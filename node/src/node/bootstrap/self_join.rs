@@ -22,9 +22,9 @@ use super::{BootstrapError, Replies, check_feature_level, earlier_data, init, qu
 use crate::control::{STILL_RUNNING, change_error_from_name, join_change};
 use crate::net::{self, Dialer};
 use crate::node::data_dir::identity::NodeIdentity;
+use crate::node::first_state::marker;
 use crate::node::io::Io;
 use crate::node::open::{load_identity, spawn_disk_work};
-use crate::node::restore::marker;
 use crate::node::settings::Settings;
 use crate::node::startup::ports::StartupPorts;
 use crate::node::startup::router::SwappableRouter;

@@ -102,12 +102,15 @@ impl BootstrapService {
         self.member.lock().cluster_id = found.map_or(0, |cluster| cluster.0);
     }
 
-    /// `step` is `None` when the attempt has failed.
-    pub fn set_creating(&self, step: Option<String>) {
-        self.member.lock().is_creating = step.is_some();
-        if let Some(step) = step {
-            self.status.set(format!("creating the cluster: {step}"));
-        }
+    /// `None` when the attempt has failed.
+    pub fn set_creating(&self, request: Option<&InitRequest>) {
+        let mut member = self.member.lock();
+        member.is_creating = request.is_some();
+        member.creating = request.map(|request| InitRequest { source: request.source.clone(), ..Default::default() });
+    }
+
+    pub fn show_step(&self, step: &str) {
+        self.status.set(format!("creating the cluster: {step}"));
     }
 }
 

@@ -8,8 +8,8 @@
 //! - **The leader has committed this incarnation with a quorum that did not need this member.** This admits a late
 //!   initial member. The leader rejects one that has run before.
 //!
-//! Before a quorum of fresh members starts, the others get a moment to answer: if one of them has data of a cluster,
-//! the quorum has lost its disks, and must not bootstrap a new cluster beside that data.
+//! A new cluster needs the answers of all initial members: the one that is away may have the data of a cluster that a
+//! fresh quorum has lost. With the operator's confirmation, the others get only a moment to answer.
 //!
 //! See decisions/0014 for the cases that are not detected.
 
@@ -22,8 +22,10 @@ use holdfast_base::types::{ClusterId, MemberId};
 use holdfast_proto::peer::change_members_request::Change;
 use holdfast_proto::peer::{ChangeMembersRequest, Envelope, HelloRequest, HelloResponse};
 
-use super::earlier_data::EarlierData;
-use super::{BootstrapError, Replies, check_feature_level, initial_cluster, query_all_peers};
+use super::{
+    BootstrapError, CONFIRM_ALWAYS, Replies, check_feature_level, confirmation_code, confirms, initial_cluster,
+    query_all_peers,
+};
 use crate::control::{STALE_INCARNATION, publish_change};
 use crate::net::{self, Dialer};
 use crate::node::StartError;
@@ -48,6 +50,8 @@ pub struct InitialMember {
     pub initial_members: BTreeSet<u64>,
     /// Its state belongs to a new cluster, so it must not join another one.
     pub is_restored: bool,
+    /// The operator has confirmed that a quorum may create the cluster.
+    pub is_quorum_enough: bool,
 }
 
 /// The decision that follows from the answers.
@@ -80,12 +84,15 @@ impl InitialMember {
         is_restored: bool,
     ) -> Self {
         let initial_members = initial_cluster(settings).members.keys().copied().collect();
+        let (incarnation, confirmation) = (bootstrap_record.incarnation(), &settings.confirmed_new_cluster);
         Self {
             cluster: identity.cluster,
             member: identity.member,
-            incarnation: bootstrap_record.incarnation(),
+            incarnation,
             initial_members,
             is_restored,
+            is_quorum_enough: confirms(confirmation, CONFIRM_ALWAYS)
+                || confirms(confirmation, &quorum_code(incarnation)),
         }
     }
 
@@ -118,7 +125,9 @@ impl InitialMember {
             is_other && (hello.is_fresh || hello.recorded_incarnation == self.incarnation.0)
         };
         let fresh: BTreeSet<u64> = answers.iter().filter(counts).map(|hello| hello.member_id).collect();
-        let (fresh, quorum) = (fresh.len() + 1, self.initial_members.len() / 2 + 1);
+        let (fresh, all) = (fresh.len() + 1, self.initial_members.len());
+        let is_new_cluster = answers.iter().all(|hello| hello.is_fresh);
+        let quorum = if is_new_cluster && !self.is_quorum_enough { all } else { all / 2 + 1 };
         // A quorum committed that history, and shares a member with every other quorum. If all members of this quorum
         // are fresh, the shared one has lost its disk.
         let have_lost_data = answers.iter().any(|hello| hello.history_id != 0)
@@ -126,7 +135,7 @@ impl InitialMember {
         if fresh >= quorum && !have_lost_data {
             return Ok(StartDecision::Start);
         }
-        if answers.iter().all(|hello| hello.is_fresh) {
+        if is_new_cluster {
             return Ok(StartDecision::Wait { fresh, quorum });
         }
         let leader = answers.iter().filter(|hello| hello.leader != 0).max_by_key(|hello| hello.raft_term);
@@ -176,6 +185,11 @@ impl InitialMember {
     }
 }
 
+/// Each disk has its own, so the code of a first start does not cover the loss of that disk.
+fn quorum_code(incarnation: Incarnation) -> String {
+    confirmation_code("quorum", &incarnation.0.to_le_bytes())
+}
+
 impl fmt::Display for StartDecision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -194,14 +208,15 @@ struct WaitLog {
 
 impl WaitLog {
     /// `silent` are the members that do not answer.
-    fn log_decision(&self, decision: &StartDecision, silent: &str) {
+    fn log_decision(&self, decision: &StartDecision, silent: &str, incarnation: Incarnation) {
         if self.logged.admit((), &format!("{decision:?}"), rt::now()).is_none() {
             return;
         }
         match decision {
             StartDecision::Start => {}
             StartDecision::Wait { fresh: ready, quorum: needed } => {
-                tracing::warn!(ready, needed, no_answer = silent, doc = DOC, "waiting for bootstrap quorum");
+                let code = quorum_code(incarnation);
+                tracing::warn!(ready, needed, no_answer = silent, code, doc = DOC, "waiting for bootstrap quorum");
             }
             StartDecision::Register { leader } => {
                 let leader_id = leader.as_ref().map(|(id, _)| MemberId(*id).to_string());
@@ -236,13 +251,13 @@ fn is_added(settings: &Settings, hello: &HelloResponse) -> bool {
     unstarted.flat_map(|member| &member.peer_urls).any(|url| settings.advertise_peer_urls.contains(url))
 }
 
-/// Returns when this member may start. `status` reports to clients and probes why it waits. With `earlier_data`, it may
+/// Returns when this member may start. `status` reports to clients and probes why it waits. With an `obstacle`, it may
 /// only join a cluster that exists.
 pub async fn wait_for_bootstrap_quorum(
     settings: &Settings,
     dialer: &Dialer,
     initial_member: &InitialMember,
-    earlier_data: Option<EarlierData>,
+    mut obstacle: Option<StartError>,
     status: &StartupStatus,
 ) -> Result<Start, StartError> {
     let waiting = WaitLog::default();
@@ -267,8 +282,8 @@ pub async fn wait_for_bootstrap_quorum(
         let answers: Vec<HelloResponse> = by_url.into_values().collect();
         let is_final = initial_member.is_answered_by_all(&answers) || rt::elapsed_since(started) >= ALL_ANSWER_TIMEOUT;
         let is_new_cluster = answers.iter().all(|hello| hello.is_fresh);
-        if let Some(found) = earlier_data.as_ref().filter(|_| is_final && is_new_cluster) {
-            return Err(found.clone().into());
+        if let Some(found) = obstacle.take_if(|_| is_final && is_new_cluster) {
+            return Err(found);
         }
         let step = match initial_member.decide(&answers) {
             Ok(StartDecision::Register { leader: Some((leader, urls)) }) => {
@@ -293,7 +308,7 @@ pub async fn wait_for_bootstrap_quorum(
                 let silent = describe_silent(settings, &failed);
                 let no_answer = if silent.is_empty() { String::new() } else { format!("; no answer from {silent}") };
                 status.set(format!("{decision}{no_answer}"));
-                waiting.log_decision(&decision, &silent);
+                waiting.log_decision(&decision, &silent, initial_member.incarnation);
             }
             Err(StartRejection::StaleIncarnation) => {
                 let (name, member) = (settings.name.clone(), initial_member.member);
@@ -323,6 +338,7 @@ mod tests {
             incarnation: Incarnation(OWN),
             initial_members: (1..=initial_members).collect(),
             is_restored: false,
+            is_quorum_enough: true,
         }
     }
 
@@ -355,6 +371,14 @@ mod tests {
         assert_eq!(initial_member(1).decide(&[]), Ok(StartDecision::Start));
         assert_eq!(initial_member(3).decide(&[]), Ok(StartDecision::Wait { fresh: 1, quorum: 2 }));
         assert_eq!(initial_member(5).decide(&[fresh(2)]), Ok(StartDecision::Wait { fresh: 2, quorum: 3 }));
+    }
+
+    #[test]
+    fn new_cluster_needs_all_initial_members_without_a_confirmation() {
+        let member = InitialMember { is_quorum_enough: false, ..initial_member(3) };
+        assert_eq!(member.decide(&[fresh(2)]), Ok(StartDecision::Wait { fresh: 2, quorum: 3 }));
+        assert_eq!(member.decide(&[fresh(2), fresh(3)]), Ok(StartDecision::Start));
+        assert_eq!(member.decide(&[running(2, OWN, None)]), Ok(StartDecision::Start), "the cluster exists");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::node::io::Io;
 use crate::node::open::spawn_disk_work;
 use crate::node::self_replacement::REJOINING;
 use crate::node::settings::Settings;
-use crate::node::{StartError, restore};
+use crate::node::{StartError, first_state};
 
 /// Permission bits of the group and of other users.
 pub(crate) const OTHER_USERS: u32 = 0o077;
@@ -60,7 +60,7 @@ fn rename_old_files(disk: &dyn Disk, data_dir: &Path) -> io::Result<()> {
 fn reject_foreign_data(disk: &dyn Disk, data_dir: &Path) -> Result<(), StartError> {
     let failed = |source| StartError::Directory { path: data_dir.to_owned(), source };
     let is_etcds = disk.exists(&data_dir.join("member").join("snap")).map_err(failed)?;
-    if restore::is_unfinished(disk, data_dir).map_err(failed)? {
+    if first_state::is_unfinished(disk, data_dir).map_err(failed)? {
         return Err(StartError::IncompleteRestore { dir: data_dir.to_owned() });
     }
     if is_etcds && !NodeIdentity::exists(disk, data_dir).map_err(failed)? {
@@ -106,7 +106,7 @@ mod tests {
     use holdfast_base::env::{FaultyDisk, OpenMode};
 
     use super::*;
-    use crate::node::restore::marker;
+    use crate::node::first_state::marker;
 
     #[test]
     fn files_of_earlier_versions_are_found_under_their_new_names() {

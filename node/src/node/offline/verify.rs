@@ -17,8 +17,8 @@ use super::{ReplayStop, Replayed};
 use crate::etcd_snapshot::{DigestCheck, SnapshotReader};
 use crate::node::data_dir::directories::check_log_exists;
 use crate::node::data_dir::identity::NodeIdentity;
+use crate::node::first_state::marker;
 use crate::node::open::load_identity;
-use crate::node::restore::marker;
 use crate::node::{StartError, offline, self_replacement};
 use crate::raft::BootstrapRecord;
 

@@ -3,19 +3,18 @@
 use holdfast_base::rt;
 use holdfast_base::rt::watch::WatchSender as _;
 use holdfast_base::tls::PeerPortAccess;
-use holdfast_base::types::{Condition, FeatureLevel};
+use holdfast_base::types::Condition;
 
 use crate::api::{self, Components};
 use crate::node::settings::Settings;
 use crate::raft::MemberAttributes;
 
-/// Publishes this member's attributes in the cluster, then reports the node as ready. Sets the feature level of a new
-/// cluster.
+/// Publishes this member's attributes in the cluster, sets the feature level of a new cluster, and reports the node
+/// as ready.
 pub async fn run(
     components: Components,
     (settings, peer_port): (Settings, PeerPortAccess),
     ready_sender: rt::watch::Sender<bool>,
-    is_new_cluster: bool,
 ) {
     let attributes = MemberAttributes {
         name: settings.name.clone(),
@@ -42,8 +41,8 @@ pub async fn run(
     let is_forming = components.member.members().is_forming();
     if is_forming {
         tracing::info!("waiting for the other initial members");
-        components.membership.raise_initial_level().await;
     }
+    components.membership.raise_initial_level().await;
     components.membership.jump_revision().await;
     if is_forming {
         components.health.wait_for_end(Condition::Joining).await;
@@ -63,8 +62,5 @@ pub async fn run(
     }
     // There may be no receiver.
     let _no_receiver = ready_sender.send(true);
-    if is_new_cluster && settings.feature_level > FeatureLevel::FIRST {
-        components.membership.raise_initial_level().await;
-    }
     components.membership.publish_role(attributes).await;
 }

@@ -57,9 +57,11 @@ pub fn bootstrap_peer_routes(
     bootstrap_record: Arc<BootstrapRecord>,
     identity: &NodeIdentity,
     acknowledged: &Arc<Acknowledged>,
+    replacement: Option<peer::ClusterReplacement>,
 ) -> axum::Router {
     let acknowledged = Arc::clone(acknowledged);
-    let peer = PeerServer::new(BootstrapPeer { bootstrap_record, identity: identity.clone(), acknowledged });
+    let peer =
+        PeerServer::new(BootstrapPeer { bootstrap_record, identity: identity.clone(), acknowledged, replacement });
     Routes::new(peer).prepare().into_axum_router().fallback(reject_early_request)
 }
 
@@ -90,6 +92,8 @@ struct BootstrapPeer {
     bootstrap_record: Arc<BootstrapRecord>,
     identity: NodeIdentity,
     acknowledged: Arc<Acknowledged>,
+    /// Set if this member stays stopped because of it.
+    replacement: Option<peer::ClusterReplacement>,
 }
 
 impl Peer for BootstrapPeer {
@@ -112,6 +116,7 @@ impl Peer for BootstrapPeer {
             recorded_incarnation: recorded.incarnation.0,
             history_id: self.acknowledged.history_id(),
             acknowledged: hello_request.on_disk.and_then(|on_disk| self.acknowledged.compare(&on_disk)),
+            replacement: self.replacement.clone(),
             ..Default::default()
         }))
     }

@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::env::mutant_active;
 use holdfast_base::rt;
 use holdfast_base::types::{ClusterId, MemberId, MemberRole};
 use holdfast_proto::peer;
@@ -181,6 +182,12 @@ impl PeerPool {
     pub fn confirms_removal(&self, answer: &peer::HelloResponse) -> bool {
         let is_same_cluster = answer.cluster_id == self.inner.cluster.0;
         answer.removed && is_same_cluster && self.inner.acknowledged.check_history(answer.history_id).is_ok()
+    }
+
+    /// The restored cluster that has replaced this member's, if the answer names one. It may be from any cluster.
+    pub fn replacement_in(&self, answer: &peer::HelloResponse) -> Option<peer::ClusterReplacement> {
+        let own = self.inner.acknowledged.history_id();
+        answer.replacement.as_ref().filter(|it| it.replaces(own) && !mutant_active!(SuccessorIgnored)).cloned()
     }
 
     /// Rejects messages for another member or cluster, and all messages if a peer has a record of votes or entries that

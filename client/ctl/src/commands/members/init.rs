@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use futures::future::join_all;
 use holdfast_client::proto::peer::init_request::{Archive, Follow, Source};
 use holdfast_client::proto::peer::init_response::{Created, Result as InitResult};
-use holdfast_client::proto::peer::{EmptyMember, InitRequest};
+use holdfast_client::proto::peer::{EmptyMember, InitRequest, RestoredUsers};
 use holdfast_client::proto::v1::RestoreTarget;
 use holdfast_client::{Client, Code, Error, Options};
 use tokio::time::sleep;
@@ -22,11 +22,21 @@ use crate::output::{ByteStyle, Object, Simple, Tabular, go, to_json};
 use crate::session::Session;
 
 pub(crate) const HELP: &str = "\
-All members of --join must answer, and be empty. If they have a cluster, nothing is done and the exit code is 0, so
-`init` can run at every deployment. It connects to a peer port: run it on a member's machine.";
+All members of --join must answer, and be empty. If they have a cluster, nothing is done. The exit code is then 0, so
+`init` can run at every deployment; with a restore or --follow, only if --cluster-id names that cluster. It connects to
+a peer port: run it on a member's machine.";
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// Members of earlier versions would ignore root's password.
+const ROOT_PASSWORD_FEATURE_LEVEL: u32 = 6;
+pub(super) const ROOT: &str = "root";
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum UsersChoice {
+    Newest,
+    Restored,
+}
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct InitArgs {
@@ -51,8 +61,17 @@ pub(crate) struct InitArgs {
     /// Keep revisions and history; only if the source took no write after the backup
     #[arg(long, requires = "source")]
     pub(crate) keep_revisions: bool,
-    /// Create an empty cluster in spite of `earlier data found`: the code in that error
-    #[arg(long, value_name = "CODE", conflicts_with = "source")]
+    /// The users and passwords to take if those of the backup differ from the newest
+    #[arg(long, value_name = "WHICH", requires = "source", conflicts_with = "follow")]
+    pub(crate) users: Option<UsersChoice>,
+    /// Accept a backup of a secondary, or one from before the cut-over of a migration
+    #[arg(long, requires = "source", conflicts_with = "follow")]
+    pub(crate) new_primary: bool,
+    /// Begin with authentication on. Unless the source has it on, root gets the password of --user root
+    #[arg(long)]
+    pub(crate) enable_auth: bool,
+    /// Go on in spite of earlier data, or replace a running cluster: the code in that error
+    #[arg(long, value_name = "CODE", conflicts_with = "follow")]
     pub(crate) confirm_new_cluster: Option<String>,
     /// Create no cluster, and fail unless the members have this one
     #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
@@ -76,7 +95,16 @@ pub(super) fn parse_cluster_id(text: &str) -> Result<u64, String> {
 }
 
 impl InitArgs {
-    fn request(&self) -> Result<InitRequest, Failure> {
+    /// `None` without `--enable-auth`.
+    pub(super) fn root_password<'s>(&self, session: &'s Session) -> Result<Option<&'s str>, Failure> {
+        match &session.options.login {
+            _ if !self.enable_auth => Ok(None),
+            Some(login) if login.user == ROOT && !login.password.is_empty() => Ok(Some(&login.password)),
+            _ => Err(Failure::args("--enable-auth needs --user root, with a password that is not empty")),
+        }
+    }
+
+    fn request(&self, session: &Session) -> Result<InitRequest, Failure> {
         let timeline = self.timeline.clone().unwrap_or_default();
         let source = match (&self.restore_from, &self.follow, &self.restore_snapshot) {
             (Some(url), ..) => {
@@ -91,8 +119,19 @@ impl InitArgs {
             (None, None, Some(file)) => Some(Source::SnapshotFile(absolute_if_path(&file.to_string_lossy()))),
             (None, None, None) => None,
         };
-        let confirmation = self.confirm_new_cluster.clone().unwrap_or_default();
-        Ok(InitRequest { source, keeps_revisions: self.keep_revisions, confirmation })
+        let users = match self.users {
+            None => RestoredUsers::Unspecified,
+            Some(UsersChoice::Newest) => RestoredUsers::Newest,
+            Some(UsersChoice::Restored) => RestoredUsers::OfBackup,
+        };
+        Ok(InitRequest {
+            source,
+            keeps_revisions: self.keep_revisions,
+            confirmation: self.confirm_new_cluster.clone().unwrap_or_default(),
+            is_new_primary: self.new_primary,
+            users: users.into(),
+            root_password: self.root_password(session)?.unwrap_or_default().to_owned(),
+        })
     }
 
     fn peer_client(&self, session: &Session, url: &str) -> Result<Client, Failure> {
@@ -143,15 +182,29 @@ pub(crate) async fn init(session: &Session, args: &InitArgs) -> Result<(), Failu
 /// Returns when the members have a cluster, which may not serve yet.
 async fn initialize(session: &Session, args: &InitArgs) -> Result<Initialized, Failure> {
     let (mut deadline, mut printed) = (Instant::now() + args.timeout, String::new());
+    let source = args.request(session)?.source;
+    // Whether a cluster that exists is the one that the operator wants.
+    let mut is_wanted = source.is_none() || args.cluster_id.is_some();
     loop {
         let obstacle = match try_initialize(session, args).await? {
-            Attempt::Done(initialized) => return Ok(initialized),
+            Attempt::Done(initialized) if initialized.is_new || is_wanted => return Ok(initialized),
+            Attempt::Done(Initialized { cluster_id, .. }) => {
+                return Err(Failure::error(format!(
+                    "cluster {cluster_id:x} exists already, so nothing was restored or followed; empty all members \
+                     first, see docs/runbooks/cluster-lost.md; if it is the right one, add --cluster-id {cluster_id:x}"
+                )));
+            }
             Attempt::Obstacle(obstacle) => obstacle,
+            Attempt::OutcomeUnknown(obstacle) => {
+                is_wanted = true;
+                obstacle
+            }
             Attempt::ClusterMissing(wanted) => format!(
                 "cluster {wanted:x} not found: the members that answer are empty; start those that have its data, or \
                  see docs/runbooks/cluster-lost.md"
             ),
-            Attempt::OtherInitRuns => {
+            Attempt::OtherInitRuns(other) => {
+                is_wanted |= other == source;
                 deadline = Instant::now() + args.timeout;
                 "another `init` is creating the cluster".to_owned()
             }
@@ -172,12 +225,15 @@ pub(super) enum Attempt {
     Obstacle(String),
     /// The members that answer do not have the cluster of `--cluster-id`.
     ClusterMissing(u64),
-    OtherInitRuns,
+    /// With its source.
+    OtherInitRuns(Option<Source>),
+    /// The request was sent. The next attempt shows whether it has created the cluster.
+    OutcomeUnknown(String),
 }
 
 /// Fails only if another attempt cannot help.
 pub(super) async fn try_initialize(session: &Session, args: &InitArgs) -> Result<Attempt, Failure> {
-    let request = args.request()?;
+    let request = args.request(session)?;
     Ok(match (survey(session).await?, args.cluster_id) {
         (Found::Cluster(found), Some(wanted)) if found != wanted => {
             return Err(Failure::error(format!("cluster ID mismatch: the members have {found:x}, not {wanted:x}")));
@@ -239,7 +295,12 @@ async fn create(
     for _ in 0..2 {
         let client = args.peer_client(session, &url)?;
         match client.empty_member(&url).await {
-            Ok(Some(member)) if member.is_creating => return Ok(Attempt::OtherInitRuns),
+            Ok(Some(member)) if member.is_creating => {
+                return Ok(Attempt::OtherInitRuns(member.creating.and_then(|other| other.source)));
+            }
+            Ok(Some(member)) if args.enable_auth && member.feature_level < ROOT_PASSWORD_FEATURE_LEVEL => {
+                return Err(Failure::error(format!("{} is too old for --enable-auth; upgrade it", member.name)));
+            }
             Ok(_) => {}
             Err(error) => {
                 let tls =
@@ -267,8 +328,7 @@ async fn create(
             Err(error) if error.code() == Some(Code::FailedPrecondition) => {
                 return Err(Failure::error(error.message().trim_start_matches("holdfast: ")));
             }
-            // The next survey shows whether the cluster was created.
-            Err(error) => return Ok(Attempt::Obstacle(format!("{url}: {}", error.message()))),
+            Err(error) => return Ok(Attempt::OutcomeUnknown(format!("{url}: {}", error.message()))),
         }
     }
     Ok(Attempt::Obstacle("the members disagree on which of them creates the cluster".to_owned()))

@@ -1,6 +1,7 @@
 //! Scenarios in which the object store of the archive is away, and of the secondaries that follow an archive.
 
 pub mod regions;
+pub mod replaced;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -72,12 +72,6 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Unix permission bits.
     fn permissions(&self, path: &Path) -> io::Result<u32>;
 
-    /// Gives root's files in `dir`, and `dir` itself, to the user who owns `dir`, or else its parent. Does nothing if
-    /// root owns both, or if the process may not change owners.
-    fn inherit_owner(&self, _dir: &Path) -> io::Result<()> {
-        Ok(())
-    }
-
     /// Locks a file, created if missing, until the value is dropped or the process ends. `WouldBlock` if this or
     /// another process has locked it.
     fn lock(&self, path: &Path) -> io::Result<Arc<dyn DiskLock>>;

@@ -16,6 +16,7 @@ mod faulty;
 mod halt;
 pub mod mutants;
 mod output;
+mod owner;
 pub mod probe;
 mod real;
 pub mod safety_events;
@@ -28,6 +29,7 @@ pub use disk::{Disk, DiskFile, DiskLock, LOST_AND_FOUND, OpenMode, read_file, re
 pub use faulty::{CrashPolicy, DiskCounters, FaultyDisk};
 pub use halt::Halt;
 pub use output::{Output, Priority, flush_outputs, lines_lost};
+pub use owner::become_owner_of;
 pub use real::{RealDisk, exit_now, make_files_private, restart_now};
 pub use scratch::ScratchDisk;
 pub use stored_twice::{exists_either, peek_either, read_either, replace_twice};

@@ -1,7 +1,6 @@
-//! The real disk. Only this file and `storage/rocks/mod.rs` access the file system.
+//! The real disk. Only this file, `owner.rs` and `storage/rocks/mod.rs` access the file system.
 #![allow(clippy::disallowed_methods, reason = "this is the replacement that the ban names")]
 
-use std::ffi::CStr;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt as _, PermissionsExt as _};
@@ -9,13 +8,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use rustix::fs::{Dir, Mode, OFlags, openat};
 use rustix::io::Errno;
 
-use super::{Disk, DiskFile, DiskLock, LOST_AND_FOUND, OpenMode};
+use super::{Disk, DiskFile, DiskLock, OpenMode};
 
 const PERMISSION_BITS: u32 = 0o777;
-const ROOT_UID: u32 = 0;
 /// The process's original umask, still used for log files, which other users' programs may collect.
 static UMASK_AT_START: AtomicU32 = AtomicU32::new(0o022);
 
@@ -43,32 +40,6 @@ fn create_synced_dirs(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io:
     let created = fs::create_dir_all(&dir).map_err(|error| with_path(&dir, &error));
     let synced = created.and_then(|()| dir.ancestors().skip(1).take(missing).try_for_each(sync));
     synced.inspect_err(|_| dir.ancestors().take(missing).for_each(|new| drop(fs::remove_dir(new))))
-}
-
-/// Changes only what root owns, and follows no links. Works on open files and not on paths, because the new owner could
-/// replace a directory by a link to `/etc` meanwhile.
-fn change_owner(file: &File, owner: &fs::Metadata) -> io::Result<()> {
-    let about = file.metadata()?;
-    if about.is_dir() {
-        for entry in Dir::read_from(file)? {
-            let name = entry?.file_name().to_owned();
-            if [".", "..", LOST_AND_FOUND].iter().all(|other| name.as_bytes() != other.as_bytes()) {
-                open_in(file, &name)?.map_or(Ok(()), |child| change_owner(&child, owner))?;
-            }
-        }
-    }
-    if about.uid() == ROOT_UID {
-        std::os::unix::fs::fchown(file, Some(owner.uid()), Some(owner.gid()))?;
-    }
-    Ok(())
-}
-
-/// `None` for a symbolic link.
-fn open_in(dir: &File, name: &CStr) -> io::Result<Option<File>> {
-    match openat(dir, name, OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()) {
-        Err(Errno::LOOP) => Ok(None),
-        opened => Ok(Some(opened?.into())),
-    }
 }
 
 impl Disk for RealDisk {
@@ -167,18 +138,6 @@ impl Disk for RealDisk {
     fn permissions(&self, path: &Path) -> io::Result<u32> {
         let metadata = fs::metadata(path).map_err(|error| with_path(path, &error))?;
         Ok(metadata.permissions().mode() & PERMISSION_BITS)
-    }
-
-    fn inherit_owner(&self, dir: &Path) -> io::Result<()> {
-        let dir = File::open(dir)?;
-        let parent = open_in(&dir, c"..").unwrap_or_default();
-        let owners =
-            [Some(&dir), parent.as_ref()].into_iter().flatten().map(File::metadata).collect::<io::Result<Vec<_>>>()?;
-        let Some(owner) = owners.iter().find(|about| about.uid() != ROOT_UID) else { return Ok(()) };
-        match change_owner(&dir, owner) {
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-            changed => changed,
-        }
     }
 
     fn lock(&self, path: &Path) -> io::Result<Arc<dyn DiskLock>> {

@@ -38,6 +38,8 @@ impl FeatureLevel {
     pub const BUILTIN_ROLES: Self = Self(5);
     /// With authentication on, the peer port demands a proof of membership.
     pub const PEER_PROOFS: Self = Self(6);
+    /// A new cluster gets its level before it serves, also if an initial member has not started.
+    pub const INITIAL_LEVEL: Self = Self(6);
     /// The highest level that this version supports. Levels are listed in docs/internals/formats.md.
     pub const SUPPORTED: Self = Self(6);
 }

@@ -13,7 +13,7 @@ use holdfast_proto::log::{AuthChange, AuthChanged};
 use super::command::error::CommandError;
 use crate::auth::{self, AccessError, AuthState, BuiltinRole, Caller, ROOT, RequiredAccess, TokenKeys, User};
 use crate::mvcc::Overlay;
-use crate::storage::{Column, View};
+use crate::storage::{Column, EngineError, View};
 
 /// Checks access as of the command's log position.
 pub(super) fn check_access(
@@ -108,7 +108,7 @@ impl AuthUpdate<'_, '_> {
     }
 
     /// Also removes the members' keys, which belong to the old secret.
-    fn set_token_secret(&mut self, state: &mut AuthState, secret: Bytes) -> Result<(), CommandError> {
+    fn set_token_secret(&mut self, state: &mut AuthState, secret: Bytes) -> Result<(), EngineError> {
         if !TokenKeys::load(self.overlay)?.is_empty() {
             self.overlay.delete(Column::Auth, TokenKeys::ROW_KEY);
         }
@@ -269,12 +269,12 @@ fn has_keys(permission: &authpb::Permission) -> bool {
     !key.is_empty() && (end.is_empty() || end.as_ref() == [0] || end > key)
 }
 
-/// Replaces all users and roles by those of a migration's source. Returns the names of the deleted users.
+/// Replaces all users and roles by those of another state. Returns the names of the deleted users.
 pub(super) fn replace(
     overlay: &mut Overlay<'_>,
     state: &mut AuthState,
     source: &Users,
-) -> Result<Vec<String>, CommandError> {
+) -> Result<Vec<String>, EngineError> {
     let name_of = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
     // Above the source's, whose JSON web tokens may have the same keys.
     state.revision = state.revision.max(source.auth_revision).saturating_add(1);

@@ -19,10 +19,11 @@ pub(super) fn raise(
 ) -> Result<FeatureLevelRaised, CommandError> {
     let before = feature_level(overlay)?;
     let level = FeatureLevel(request.level);
-    if level <= before {
+    if level <= before || (request.is_initial && before > FeatureLevel::FIRST) {
         return Ok(FeatureLevelRaised { level_before: before.0, level: before.0 });
     }
-    check_members(overlay, level)?;
+    // An initial member that lacks the level is stopped when it starts.
+    check_some_members(overlay, level, |member| !request.is_initial || !member.client_urls.is_empty())?;
     UnsupportedLevel::check(level, supported, &request.version)?;
     let (key, value) = feature_level_row(level, &request.version);
     overlay.put(Column::Meta, key, value);
@@ -31,7 +32,16 @@ pub(super) fn raise(
 
 /// Rejects a level that a member does not support.
 pub(super) fn check_members(view: &dyn View, level: FeatureLevel) -> Result<(), CommandError> {
-    let members = meta::membership(view)?.map(|(_, membership)| membership.members).unwrap_or_default();
+    check_some_members(view, level, |_| true)
+}
+
+fn check_some_members(
+    view: &dyn View,
+    level: FeatureLevel,
+    is_checked: impl Fn(&MemberInfo) -> bool,
+) -> Result<(), CommandError> {
+    let mut members = meta::membership(view)?.map(|(_, membership)| membership.members).unwrap_or_default();
+    members.retain(is_checked);
     let lacking: Vec<String> =
         members.iter().filter(|member| member.feature_level < level.0).map(describe_member).collect();
     if lacking.is_empty() {

@@ -14,6 +14,7 @@ pub(super) const APPLIED: &[u8] = b"applied";
 pub(super) const MEMBERSHIP: &[u8] = b"membership";
 pub(super) const LEADER_TIME: &[u8] = b"stamped";
 const PARENT: &[u8] = b"parent";
+const REPLACED: &[u8] = b"replaced";
 
 pub fn applied(view: &dyn View) -> Result<Option<LogId>, EngineError> {
     let Some(row) = view.get(Column::Meta, APPLIED)? else { return Ok(None) };
@@ -46,6 +47,20 @@ pub fn parent_timeline(view: &dyn View) -> Result<Option<(String, Revision)>, En
 
 pub(super) fn store_parent_timeline(overlay: &mut Overlay<'_>, timeline: &str, revision: Revision) {
     overlay.put(Column::Meta, PARENT, [&revision.0.to_be_bytes()[..], timeline.as_bytes()].concat());
+}
+
+/// The histories whose place this cluster has taken by a restore, and those that they had replaced.
+pub fn replaced_history_ids(view: &dyn View) -> Result<Vec<u64>, EngineError> {
+    let row = view.get(Column::Meta, REPLACED)?.unwrap_or_default();
+    let (ids, []) = row.as_chunks() else { return Err(corrupt_row(REPLACED)) };
+    Ok(ids.iter().copied().map(u64::from_le_bytes).collect())
+}
+
+pub(super) fn store_replaced_history_ids(overlay: &mut Overlay<'_>, ids: &[u64]) {
+    match ids {
+        [] => overlay.delete(Column::Meta, REPLACED),
+        _ => overlay.put(Column::Meta, REPLACED, ids.iter().flat_map(|id| id.to_le_bytes()).collect::<Vec<_>>()),
+    }
 }
 
 pub(super) fn store_applied(overlay: &mut Overlay<'_>, log_id: LogId) {

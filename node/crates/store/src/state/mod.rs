@@ -47,9 +47,9 @@ pub use effects::{ApplyError, CommittedEntry, CommittedPayload, Effects, Execute
 pub use idempotency::{RECORDS_BYTES_MAX, RecordUsage, check_records, is_repetition, record_usage};
 pub use key_counts::{CountScope, KeyCounts};
 pub use machine::StateMachine;
-pub use meta::{applied, leader_unix_ms, membership, parent_timeline};
+pub use meta::{applied, leader_unix_ms, membership, parent_timeline, replaced_history_ids};
 pub use metadata_hash::hash_metadata;
-pub use new_cluster::{begin_cluster, begin_secondary, set_parent_timeline};
+pub use new_cluster::{NewPrimary, all_users, begin_cluster, begin_secondary, origin, set_parent_timeline};
 pub use replication::{follower_of, hash_replicated, load as replication, migration_login};
 pub use revision_jump::{ClockBehind, RevisionJump};
 pub use times::{first_second, revision_at};

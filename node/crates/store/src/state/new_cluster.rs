@@ -1,20 +1,70 @@
 //! Turns the state of one cluster into the first state of another.
 
-use holdfast_base::types::{LeaseId, LogId, Revision};
+use holdfast_base::types::{FeatureLevel, LeaseId, LogId, Revision};
 use holdfast_proto::log::Replication;
-use holdfast_proto::peer::Membership;
+use holdfast_proto::log::migration_change::Users;
+use holdfast_proto::peer::{BackupOrigin, Membership};
 
 use super::{alarm, meta, replication, revision_jump, times};
 use crate::auth::{self, AuthState};
 use crate::lease::{self, Checkpoint};
 use crate::mvcc::Overlay;
-use crate::storage::{Column, Engine, EngineError};
+use crate::storage::{Column, Engine, EngineError, View, feature_level, feature_level_row};
 
-/// Keeps keys, history, leases, users and roles. Replaces the log position and the members, and drops alarms, the
-/// secret of tokens, the old leaders' times and the checkpoints of leases. The cluster is a primary of its own.
-pub fn begin_cluster(engine: &dyn Engine, (log_id, membership): (LogId, &Membership)) -> Result<(), EngineError> {
+/// What a primary begins with, beside the keys.
+#[derive(Clone, Debug, Default)]
+pub struct NewPrimary {
+    pub log_id: LogId,
+    pub membership: Membership,
+    /// A state with a higher level keeps that.
+    pub feature_level: FeatureLevel,
+    /// Empty for a copy.
+    pub replaced_history_ids: Vec<u64>,
+    /// `None` keeps the users and roles of the state.
+    pub users: Option<Users>,
+}
+
+/// The cluster that this state is from, as a backup records it.
+pub fn origin(view: &dyn View) -> Result<BackupOrigin, EngineError> {
+    let members = meta::membership(view)?.map(|(_, membership)| membership.members).unwrap_or_default();
+    let role = replication::load(view)?;
+    let other_role = match (role.superseded_by(), role.primary()) {
+        (Some(by), _) => format!("superseded by {}", by.primary.clone().unwrap_or_default()),
+        (None, Some(primary)) if !role.is_primary() => format!("a secondary of {primary}"),
+        _ if role.is_migrating() => "in a migration, before its cut-over".to_owned(),
+        _ => String::new(),
+    };
+    Ok(BackupOrigin {
+        history_id: members.iter().map(|member| member.history_id).max().unwrap_or(0),
+        index: meta::applied(view)?.unwrap_or_default().index,
+        peer_urls: members.into_iter().flat_map(|member| member.peer_urls).collect(),
+        other_role,
+        replaced_history_ids: meta::replaced_history_ids(view)?,
+    })
+}
+
+/// All users and roles, and whether authentication is on.
+pub fn all_users(view: &dyn View) -> Result<Users, EngineError> {
+    let AuthState { is_enabled, revision, .. } = AuthState::load(view)?;
+    let users = auth::users(view)?.into_iter().map(|user| user.fields).collect();
+    Ok(Users { is_enabled, auth_revision: revision, users, roles: auth::roles(view)?, ..Users::default() })
+}
+
+/// Keeps keys, history and leases. Replaces the log position and the members, and drops alarms, the secret of tokens,
+/// the old leaders' times and the checkpoints of leases. The cluster is a primary of its own.
+pub fn begin_cluster(engine: &dyn Engine, primary: &NewPrimary) -> Result<(), EngineError> {
+    let NewPrimary { log_id, ref membership, .. } = *primary;
     while change(engine, times::clear_some)? {}
     change(engine, |overlay| {
+        if feature_level(overlay)? < primary.feature_level {
+            let (key, row) = feature_level_row(primary.feature_level, env!("CARGO_PKG_VERSION"));
+            overlay.put(Column::Meta, key, row);
+        }
+        if let Some(users) = &primary.users {
+            let mut state = AuthState::load(overlay)?;
+            super::auth::replace(overlay, &mut state, users)?;
+        }
+        meta::store_replaced_history_ids(overlay, &primary.replaced_history_ids);
         meta::store_applied(overlay, log_id);
         meta::store_membership(overlay, log_id, membership);
         meta::store_leader_unix_ms(overlay, 0);

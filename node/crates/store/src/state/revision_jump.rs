@@ -1,4 +1,5 @@
-//! The first revision of a restored cluster. Belongs to [`FeatureLevel::REVISION_JUMP`].
+//! The first revision of a restored cluster. Belongs to
+//! [`FeatureLevel::REVISION_JUMP`](holdfast_base::types::FeatureLevel::REVISION_JUMP).
 //!
 //! The lost cluster, and earlier restores of the same backup, have issued revisions that the backup does not show. So
 //! the first revision comes from the clock, which grows faster than a cluster writes. A restore only leaves a row in
@@ -9,12 +10,12 @@
 //! Meta:  "jump"     issued i64 | at_least i64
 //! ```
 
-use holdfast_base::types::{FeatureLevel, Revision};
+use holdfast_base::types::Revision;
 use holdfast_proto::utc_text;
 
 use super::meta::corrupt_row;
 use crate::mvcc::Overlay;
-use crate::storage::{Batch, Column, Engine, EngineError, View, feature_level, feature_level_row};
+use crate::storage::{Batch, Column, Engine, EngineError, View};
 
 const ROW: &[u8] = b"jump";
 /// 2026-01-01T00:00:00Z.
@@ -41,11 +42,21 @@ pub struct ClockBehind {
 }
 
 impl RevisionJump {
-    /// The first revision of a cluster that starts at this time.
+    /// The revision that the clock gives at this time.
+    pub fn by_clock(unix_ms: u64) -> Revision {
+        let revision = unix_ms.saturating_sub(EPOCH_UNIX_MS).saturating_mul(REVISIONS_PER_MS);
+        Revision(i64::try_from(revision).unwrap_or(0))
+    }
+
+    /// The first revision of a cluster that starts at this time. Ahead of the clock it grows with the clock too, so
+    /// that the next restore of the same backup begins higher.
     pub fn target(self, unix_ms: u64) -> Result<Revision, ClockBehind> {
-        let by_clock = unix_ms.saturating_sub(EPOCH_UNIX_MS).saturating_mul(REVISIONS_PER_MS);
-        let revision = Revision(i64::try_from(by_clock).unwrap_or(0)).max(self.at_least);
-        if revision > self.issued { Ok(revision) } else { Err(ClockBehind { unix_ms, revision, issued: self.issued }) }
+        let by_clock = Self::by_clock(unix_ms);
+        let revision = by_clock.max(self.at_least);
+        if revision <= self.issued {
+            return Err(ClockBehind { unix_ms, revision, issued: self.issued });
+        }
+        Ok(if revision == by_clock { revision } else { Revision(revision.0.saturating_add(by_clock.0)) })
     }
 
     /// `None` unless the state was restored and has not jumped yet.
@@ -56,14 +67,10 @@ impl RevisionJump {
         Ok(Some(Self { issued, at_least }))
     }
 
-    /// Makes a restored state await the jump. Raises its level, because an earlier version would serve it without one.
+    /// Makes a restored state await the jump.
     pub fn store(self, engine: &dyn Engine) -> Result<(), EngineError> {
         let mut batch = Batch::default();
         batch.put(Column::Meta, ROW, [self.issued.0.to_le_bytes(), self.at_least.0.to_le_bytes()].concat());
-        if feature_level(&*engine.view())? < FeatureLevel::REVISION_JUMP {
-            let (key, row) = feature_level_row(FeatureLevel::REVISION_JUMP, env!("CARGO_PKG_VERSION"));
-            batch.put(Column::Meta, key, row);
-        }
         engine.write(batch)
     }
 }
@@ -93,7 +100,8 @@ mod tests {
             RevisionJump { issued: Revision(issued), at_least: Revision(at_least) }.target(unix_ms).ok().map(|it| it.0)
         };
         assert_eq!(target(7, 7, EPOCH_UNIX_MS + 1000), Some(100_000));
-        assert_eq!(target(7, 200_000, EPOCH_UNIX_MS + 1000), Some(200_000));
+        assert_eq!(target(7, 200_000, EPOCH_UNIX_MS + 1000), Some(300_000));
+        assert_eq!(target(900_000, 900_001, EPOCH_UNIX_MS + 2000), Some(1_100_001), "a later restore begins higher");
         assert_eq!(target(100_000, 7, EPOCH_UNIX_MS + 1000), None);
         assert_eq!((target(7, 7, 0), target(7, 8, 0)), (None, Some(8)));
         assert!(target(7, 7, EPOCH_UNIX_MS + 30 * 366 * 86_400_000) < Some(10_i64.pow(14)));

@@ -10,14 +10,13 @@ use std::time::Duration;
 
 use clap::Args;
 use holdfast_client::JoinAs;
-use holdfast_client::proto::v1::TopologyMember;
 use holdfast_client::proto::v1::replication_status::Role;
 use serde_json::{Value, json};
 
 use super::api::{Api, text};
 use super::plan::{Desired, Observed, Pod, PodStatus, Step};
 use super::{Waiting, kept_metadata};
-use crate::commands::members::init::{Attempt, InitArgs, parse_cluster_id, try_initialize};
+use crate::commands::members::init::{Attempt, InitArgs, ROOT, parse_cluster_id, try_initialize};
 use crate::commands::members::member::decommission;
 use crate::failure::{Failure, warn};
 use crate::output::{go, line};
@@ -29,7 +28,8 @@ const SERVING_LABEL: &str = "holdfast/serving";
 /// For all nodes to learn that a Service has lost a pod.
 const SERVICE_UPDATE_TIME: Duration = Duration::from_secs(3);
 const CLUSTER_ID_KEY: &str = "cluster-id";
-const ROOT: &str = "root";
+/// In the ConfigMap: the values of the chart that were on when the last Job ran, separated by commas.
+const ENABLED_KEY: &str = "enabled";
 
 #[derive(Debug, Args)]
 pub(crate) struct ReconcileArgs {
@@ -44,10 +44,12 @@ pub(crate) struct ReconcileArgs {
     /// Peer URL of the members, with {pod} for the name of each
     #[arg(long, value_name = "URL")]
     peer_url: String,
-    /// Create the user root with the password of --user, and enable authentication. On a secondary, wait for the
-    /// primary to do it
-    #[arg(long)]
-    enable_auth: bool,
+    /// Values of the chart that are on, and that clients must know of
+    #[arg(long, value_name = "VALUE", value_delimiter = ',')]
+    enabled: Vec<String>,
+    /// Those of them that are on only by default. The Job fails if the release had one of them off
+    #[arg(long, value_name = "VALUE", value_delimiter = ',')]
+    by_default: Vec<String>,
     /// Confirms that the recorded cluster, which has this ID, is lost, and that a new one may be created
     #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
     replaces: Option<u64>,
@@ -72,24 +74,12 @@ struct Reconciler<'a> {
     desired: Desired<'a>,
     was_current_job: bool,
     is_initialized: bool,
-    /// This Job has created an empty cluster or a secondary, so no client had a reason to add a user or a member.
-    must_be_untouched: bool,
 }
 
 pub(super) async fn reconcile(session: &Session, api: &Api, args: &ReconcileArgs) -> Result<(), Failure> {
-    if args.enable_auth && session.options.login.as_ref().is_none_or(|it| it.user != ROOT || it.password.is_empty()) {
-        return Err(Failure::args("--enable-auth needs --user root, with a password that is not empty"));
-    }
+    args.init.root_password(session)?;
     let desired = Desired { name: &args.name, replicas: args.replicas.into(), peer_url: &args.peer_url };
-    let mut reconciler = Reconciler {
-        session,
-        api,
-        args,
-        desired,
-        was_current_job: false,
-        is_initialized: false,
-        must_be_untouched: false,
-    };
+    let mut reconciler = Reconciler { session, api, args, desired, was_current_job: false, is_initialized: false };
     let mut waiting = Waiting::new(args.job_timeout);
     loop {
         match reconciler.run_round().await {
@@ -125,6 +115,14 @@ impl Reconciler<'_> {
             let reason = format!("StatefulSet {} belongs to the Job {job:?}", self.args.name);
             return Ok(if self.was_current_job { Progress::Ended(Ok(reason)) } else { Progress::Waiting(reason) });
         }
+        if !self.was_current_job
+            && let Some(value) = self.switched_by_default().await?
+        {
+            return Ok(Progress::Ended(Err(Failure::error(format!(
+                "{value} is on by default, but this release may have it off: set it to false, or to true once the \
+                 clients are ready; see docs/start/helm.md#tls-and-authentication"
+            )))));
+        }
         self.was_current_job = true;
         if set["status"]["observedGeneration"] != set["metadata"]["generation"] {
             return Ok(Progress::Waiting("the StatefulSet's status is outdated".to_owned()));
@@ -137,6 +135,20 @@ impl Reconciler<'_> {
             is_initialized: self.is_initialized,
         };
         self.take_step(&set, &observed).await
+    }
+
+    fn record_name(&self) -> String {
+        format!("{}-cluster", self.args.name)
+    }
+
+    /// A value whose default would lock out the clients of a cluster that exists. `checks.yaml` rejects the same, but
+    /// cannot read the record if a GitOps tool renders the chart.
+    async fn switched_by_default(&self) -> Result<Option<&String>, Failure> {
+        let Some(record) = self.api.get(&self.api.path("configmaps", &self.record_name())).await? else {
+            return Ok(None);
+        };
+        let enabled: Vec<&str> = text(&record["data"][ENABLED_KEY]).split(',').collect();
+        Ok(self.args.by_default.iter().find(|value| !enabled.contains(&value.as_str())))
     }
 
     async fn pods(&self, set: &Value) -> Result<Vec<Pod>, Failure> {
@@ -206,7 +218,7 @@ impl Reconciler<'_> {
     }
 
     async fn initialize(&mut self) -> Result<Progress, Failure> {
-        let name = format!("{}-cluster", self.args.name);
+        let name = self.record_name();
         let path = self.api.path("configmaps", &name);
         let record = self.api.get(&path).await?.unwrap_or_default();
         let recorded = record["data"][CLUSTER_ID_KEY].as_str().map(parse_cluster_id).transpose();
@@ -214,10 +226,12 @@ impl Reconciler<'_> {
         let cluster_id = recorded.filter(|id| Some(*id) != self.args.replaces);
         let cluster = match try_initialize(self.session, &InitArgs { cluster_id, ..self.args.init.clone() }).await {
             Ok(Attempt::Done(cluster)) => cluster,
-            Ok(Attempt::OtherInitRuns) => {
+            Ok(Attempt::OtherInitRuns(_)) => {
                 return Ok(Progress::Waiting("an earlier Job creates the cluster".to_owned()));
             }
-            Ok(Attempt::Obstacle(obstacle)) => return Ok(Progress::Waiting(obstacle)),
+            Ok(Attempt::Obstacle(obstacle) | Attempt::OutcomeUnknown(obstacle)) => {
+                return Ok(Progress::Waiting(obstacle));
+            }
             Ok(Attempt::ClusterMissing(id)) => {
                 return Ok(Progress::Waiting(format!(
                     "cluster {id:x} not found: the members that answer are empty. If its volumes are lost for good, \
@@ -237,54 +251,36 @@ impl Reconciler<'_> {
         if cluster.is_new {
             self.session.printer.show(&cluster)?;
         }
-        let (metadata, data) = (kept_metadata(&name, &self.args.name), json!({ CLUSTER_ID_KEY: id }));
+        let metadata = kept_metadata(&name, &self.args.name);
+        let data = json!({ CLUSTER_ID_KEY: id, ENABLED_KEY: self.args.enabled.join(",") });
         let record = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data });
         self.api.apply(&path, &record).await?;
-        if self.args.enable_auth {
-            let is_restored = self.args.init.restore_from.is_some() || self.args.init.restore_snapshot.is_some();
-            self.must_be_untouched |= cluster.is_new && !is_restored;
-            self.enable_auth().await?;
+        if let Some(password) = self.args.init.root_password(self.session)? {
+            self.enable_auth(password).await?;
         }
         self.is_initialized = true;
         Ok(Progress::Changed(format!("ConfigMap {name} has the cluster's ID")))
     }
 
-    /// While authentication is off, any client can create root or another user, or add a member that gets all writes.
-    async fn enable_auth(&self) -> Result<(), Failure> {
+    /// For a cluster that began without authentication. An earlier root is replaced, because any client could have
+    /// created it.
+    async fn enable_auth(&self, password: &str) -> Result<(), Failure> {
         let client = &self.session.client;
-        let is_primary = client.topology().await?.replication.is_none_or(|status| status.role() == Role::Primary);
-        if !client.auth_status().await?.enabled {
-            if !is_primary {
-                return Err(Failure::error(
-                    "authentication is off, and only the primary can turn it on; set auth.enabled in its release",
-                ));
-            }
-            if client.user_list().await?.users.iter().any(|user| user == ROOT) {
-                client.user_delete(ROOT).await?;
-            }
-            client.user_add(ROOT, self.session.options.login.as_ref().map(|login| login.password.as_str())).await?;
-            client.user_grant_role(ROOT, ROOT).await?;
-            client.auth_enable().await?;
-            line("Authentication enabled")?;
-        }
-        if !self.must_be_untouched {
+        if client.auth_status().await?.enabled {
             return Ok(());
         }
-        // A secondary's users are those of its primary. Its members are its own.
-        if self.args.init.follow.is_none() {
-            for user in client.user_list().await?.users.iter().filter(|user| *user != ROOT) {
-                client.user_delete(user).await?;
-                warn(&format!("WARNING: user {user:?} deleted: a client has added it before authentication was on"));
-            }
+        if client.topology().await?.replication.is_some_and(|status| status.role() != Role::Primary) {
+            return Err(Failure::error(
+                "authentication is off, and only the primary can turn it on; set auth.enabled in its release",
+            ));
         }
-        let is_own = |member: &&TopologyMember| {
-            self.desired.ordinal_of(member).is_some_and(|ordinal| member.peer_urls == [self.desired.peer_url(ordinal)])
-        };
-        for member in client.topology().await?.members.iter().filter(|member| !is_own(member)) {
-            client.member_remove(member.id).await?;
-            warn(&format!("WARNING: member at {:?} removed: it is no pod of this release", member.peer_urls));
+        if client.user_list().await?.users.iter().any(|user| user == ROOT) {
+            client.user_delete(ROOT).await?;
         }
-        Ok(())
+        client.user_add(ROOT, Some(password)).await?;
+        client.user_grant_role(ROOT, ROOT).await?;
+        client.auth_enable().await?;
+        line("Authentication enabled")
     }
 }
 

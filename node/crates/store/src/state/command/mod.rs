@@ -89,7 +89,13 @@ pub fn auth_change(change: Change) -> Command {
 /// This version must support the level.
 pub fn raise_feature_level(level: FeatureLevel) -> Command {
     let version = env!("CARGO_PKG_VERSION").to_owned();
-    of(Request::RaiseFeatureLevel(RaiseFeatureLevel { level: level.0, version }))
+    of(Request::RaiseFeatureLevel(RaiseFeatureLevel { level: level.0, version, is_initial: false }))
+}
+
+/// The first level of a new cluster.
+pub fn set_initial_level(level: FeatureLevel) -> Command {
+    let version = env!("CARGO_PKG_VERSION").to_owned();
+    of(Request::RaiseFeatureLevel(RaiseFeatureLevel { level: level.0, version, is_initial: true }))
 }
 
 pub fn policy_change(change: policy_change::Change) -> Command {

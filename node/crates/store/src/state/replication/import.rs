@@ -179,7 +179,7 @@ fn end_of(base: &dyn View, at_base: &Replication) -> Result<End, EngineError> {
         revision: bounds.revision.0,
         compacted_revision: bounds.compacted.map(|compacted| compacted.0),
         leader_unix_ms: meta::leader_unix_ms(base)?,
-        feature_level: Some(RaiseFeatureLevel { level: storage::feature_level(base)?.0, version }),
+        feature_level: Some(RaiseFeatureLevel { is_initial: false, level: storage::feature_level(base)?.0, version }),
         replication: Some(at_base.clone()),
     })
 }

@@ -140,7 +140,7 @@ fn checkpoint_of_a_lease_ends_with_its_reset_or_a_restore() {
     let stored =
         || Vec::from_iter(lease::stored_leases(&*engine.view()).unwrap().iter().map(|it| (it.ttl_s, it.remaining)));
     assert_eq!(stored(), [(60, left), (60, None)]);
-    state::begin_cluster(&*engine, (LogId::default(), &peer::Membership::default())).unwrap();
+    state::begin_cluster(&*engine, &state::NewPrimary::default()).unwrap();
     assert_eq!(stored(), [(60, None), (60, None)]);
 }
 

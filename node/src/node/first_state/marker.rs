@@ -15,6 +15,9 @@
 //! token is the operator's, with the digest of the snapshot appended. So the IDs depend on the restored state, and
 //! members restored from different files, or not restored at all, do not form a cluster.
 //!
+//! After a restore, `ORIGIN` beside it has a `holdfast.peer.v1.BackupOrigin` and a crc32. With it, the first start finds
+//! the cluster that it replaces. `init` has done that already, and leaves the file out.
+//!
 //! The state in the directory is at [`BOOTSTRAP_LOG_ID`], where every cluster begins. The log begins after it, so
 //! members that join later receive the state as a snapshot.
 
@@ -25,12 +28,16 @@ use std::path::Path;
 use holdfast_base::codec::checksum::{append_checksum, strip_checksum};
 use holdfast_base::env::{Disk, read_file_if_exists};
 use holdfast_base::types::LogId;
+use holdfast_proto::peer::BackupOrigin;
+use prost::Message as _;
 
+use super::data_dir::create_synced;
 use crate::node::StartError;
 use crate::node::data_dir::identity::NodeIdentity;
 use crate::node::settings::{ClusterState, Settings};
 
 pub const FILE: &str = "RESTORE";
+pub const ORIGIN_FILE: &str = "ORIGIN";
 /// The log position of the entry that bootstraps a cluster.
 pub const BOOTSTRAP_LOG_ID: LogId = LogId { term: 0, index: 0 };
 
@@ -83,12 +90,35 @@ impl RestoreMarker {
     pub fn read(disk: &dyn Disk, data_dir: &Path) -> io::Result<Option<Self>> {
         let path = data_dir.join(FILE);
         let Some(bytes) = read_file_if_exists(disk, &path, FILE_BYTES_MAX)? else { return Ok(None) };
-        let damaged = || {
-            let what = format!("restore record unreadable: {}; corrupt, or written by a newer version", path.display());
-            io::Error::new(io::ErrorKind::InvalidData, what)
-        };
-        Self::decode(&bytes).map(Some).ok_or_else(damaged)
+        Self::decode(&bytes).map(Some).ok_or_else(|| unreadable(&path))
     }
+}
+
+fn unreadable(path: &Path) -> io::Error {
+    let what = format!("restore record unreadable: {}; corrupt, or written by a newer version", path.display());
+    io::Error::new(io::ErrorKind::InvalidData, what)
+}
+
+pub(super) fn write(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    marker: &RestoreMarker,
+    origin: Option<&BackupOrigin>,
+) -> io::Result<()> {
+    if let Some(origin) = origin {
+        let mut bytes = origin.encode_to_vec();
+        append_checksum(&mut bytes);
+        create_synced(disk, &data_dir.join(ORIGIN_FILE), &bytes)?;
+    }
+    create_synced(disk, &data_dir.join(FILE), &marker.encode())
+}
+
+/// The cluster from whose backup the directory was restored, unless `init` has restored it.
+pub fn read_origin(disk: &dyn Disk, data_dir: &Path) -> io::Result<Option<BackupOrigin>> {
+    let path = data_dir.join(ORIGIN_FILE);
+    let Some(bytes) = read_file_if_exists(disk, &path, FILE_BYTES_MAX)? else { return Ok(None) };
+    let origin = strip_checksum(&bytes).and_then(|encoded| BackupOrigin::decode(encoded).ok());
+    origin.map(Some).ok_or_else(|| unreadable(&path))
 }
 
 /// Whether the state in the directory was restored from a snapshot file.

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use holdfast_base::rt;
-use holdfast_base::types::{FeatureLevel, Revision};
+use holdfast_base::types::Revision;
 use holdfast_store::state::RevisionJump;
 use holdfast_store::storage::Engine;
 
-use super::RestoreError;
+use super::FirstStateError;
 use crate::archive::{Archive, ArchiveError, ArchiveStore};
 
 /// A restore goes on without the revisions of the archive after this time.
@@ -52,22 +52,20 @@ impl NewRevisions {
         }
     }
 
-    /// The least level of a state after [`Self::store`].
-    pub(super) fn feature_level(self) -> FeatureLevel {
-        match self {
-            Self::Kept => FeatureLevel::FIRST,
-            Self::Jump { .. } => FeatureLevel::REVISION_JUMP,
-        }
-    }
-
     /// Records the choice in a state that was restored at `revision`. Fails if this machine's clock allows no jump.
-    pub(super) fn store(self, engine: &dyn Engine, revision: Revision) -> Result<(), RestoreError> {
+    pub(super) fn store(self, engine: &dyn Engine, revision: Revision) -> Result<(), FirstStateError> {
         let Self::Jump { bump, archived } = self else { return Ok(()) };
         let at_least = revision.0.checked_add_unsigned(bump).filter(|sum| *sum <= FIRST_REVISION_MAX);
-        let at_least = Revision(at_least.ok_or(RestoreError::BumpTooFar { revision, bump })?);
+        let at_least = Revision(at_least.ok_or(FirstStateError::BumpTooFar { revision, bump })?);
         let jump = RevisionJump { issued: revision.max(archived), at_least };
+        let now = rt::wall_unix_ms();
+        let by_clock = RevisionJump::by_clock(now);
+        // Only a backup that is ahead of the clock needs a revision that is.
+        if jump.issued < by_clock && at_least > by_clock {
+            return Err(FirstStateError::BumpAheadOfClock { revision, bump, by_clock });
+        }
         let bump = (jump.issued.0 - revision.0).saturating_add(LOST_REVISIONS_MAX);
-        jump.target(rt::wall_unix_ms()).map_err(|behind| RestoreError::Clock { behind, bump })?;
+        jump.target(now).map_err(|behind| FirstStateError::Clock { behind, bump })?;
         Ok(jump.store(engine)?)
     }
 }

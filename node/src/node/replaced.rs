@@ -1,0 +1,75 @@
+//! The start of a member whose cluster was replaced by a restore (decisions/0040). It never ends.
+//!
+//! The member keeps running, so that `status` and the probes show the reason, and so that its peers learn it too.
+//! Its data stays as it is. `member/replaced.rs` leads a running member here.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_base::rt;
+use holdfast_proto::peer::ClusterReplacement;
+use holdfast_proto::status_text::CLUSTER_REPLACED;
+
+use super::StartError;
+use super::io::Io;
+use super::open::{ResolvedIdentity, spawn_disk_work};
+use super::settings::Settings;
+use super::startup::router::{SwappableRouter, bootstrap_peer_routes};
+use super::startup::status::StartupStatus;
+use crate::archive::Archive;
+use crate::member::replaced;
+use crate::raft::Acknowledged;
+
+/// A member starts without its archive after this time, and checks it again while it runs.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What a member needs to stay stopped.
+pub struct StoppedMember<'a> {
+    pub settings: &'a Settings,
+    pub io: &'a Io,
+    pub resolved: &'a ResolvedIdentity,
+    pub acknowledged: &'a Arc<Acknowledged>,
+    pub router: &'a SwappableRouter,
+    pub status: &'a StartupStatus,
+}
+
+impl StoppedMember<'_> {
+    /// Does not return if an earlier run has found a replacement.
+    pub async fn check_file(&self) -> Result<(), StartError> {
+        let (disk, path) = (Arc::clone(&self.io.disk), self.settings.data_dir.clone());
+        let load = move || replaced::load(&*disk, &path).map_err(|source| StartError::Directory { path, source });
+        match spawn_disk_work(load).await? {
+            Some(replacement) => self.stay(replacement).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Does not return if the answers of the peers, or the archive, show a replacement.
+    pub async fn check_evidence(&self, from_peers: Result<(), StartError>) -> Result<(), StartError> {
+        let replacement = match from_peers {
+            Err(StartError::Replaced(replacement)) => replacement,
+            other => match self.find_in_archive().await {
+                Some(replacement) => replacement,
+                None => return other,
+            },
+        };
+        replaced::store(&self.io.disk, &self.settings.data_dir, &replacement).await;
+        self.stay(replacement).await
+    }
+
+    async fn find_in_archive(&self) -> Option<ClusterReplacement> {
+        let store = self.io.open_archive(&self.settings.archive.as_ref()?.location);
+        let timeline = Archive::timeline_of(self.resolved.identity.cluster, self.acknowledged.history_id());
+        let archive = Archive::new(&store, &timeline).without_retries();
+        rt::timeout(ARCHIVE_TIMEOUT, Box::pin(archive.find_replacement())).await.ok()?.ok()?
+    }
+
+    async fn stay<T>(&self, replacement: ClusterReplacement) -> T {
+        let by = replacement.to_string();
+        tracing::error!(event = "restore", by, doc = "docs/runbooks/cluster-replaced.md", "cluster replaced");
+        self.status.set_waiting(CLUSTER_REPLACED, format!("the restored cluster {by} has taken its place"));
+        let (record, identity) = (Arc::clone(&self.resolved.bootstrap_record), &self.resolved.identity);
+        self.router.replace(bootstrap_peer_routes(record, identity, self.acknowledged, Some(replacement)));
+        std::future::pending().await
+    }
+}
