@@ -45,7 +45,8 @@ tls:
     issuerRef: {}
     existingSecret: ""
   client:
-    enabled: false
+    # On unless it is false. A release that has it off must set it.
+    enabled: null
     issuerRef: {}
     existingSecret: ""
     # More host names for the servers' certificate.
@@ -56,7 +57,8 @@ tls:
     existingRootSecret: ""
 
 auth:
-  enabled: false
+  # On unless it is false. A release that has it off must set it.
+  enabled: null
   # Has the password of root. Default: a random one, in the Secret <name>-root.
   existingSecret: ""
   existingSecretKey: password
@@ -85,6 +87,10 @@ init:
     timeline: ""
     # Or the path of a snapshot file in the first pod.
     snapshot: ""
+    # If the users of the backup differ from the newest ones: newest or restored.
+    users: ""
+    # Accepts a backup of a secondary, or one from before the cut-over of a migration.
+    newPrimary: false
   # Creates a secondary. Its role may change later, while these values stay.
   follow:
     # The primary's archive.url.
@@ -95,7 +101,8 @@ init:
     delay: ""
   # The ID of this release's earlier cluster. Confirms that its volumes are lost, and that another may take its place.
   replaces: ""
-  # The code from the Job's log. Confirms an empty cluster, although archive.url has an earlier one.
+  # The code from the Job's log. Confirms an empty cluster although archive.url has an earlier one, or the replacement
+  # of a cluster that is running.
   confirmNewCluster: ""
 
 # The Job that creates the cluster, adds and removes members, and restarts pods.

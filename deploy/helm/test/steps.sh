@@ -3,6 +3,8 @@
 
 readonly planned_gap_ms=1000 healing_ms=60000 all_pods_gap_ms=10000 archive_loss_ms=1000
 readonly wait=(--wait --wait-for-jobs --timeout 3m)
+# For the releases whose clients have neither TLS nor a login.
+readonly open=(--set 'auth.enabled=false,tls.client.enabled=false')
 readonly members=app.kubernetes.io/instance=holdfast,app.kubernetes.io/component=member
 
 now_ms() { date +%s%3N; }
@@ -44,7 +46,7 @@ serves_nothing() {
 module_dir() { (cd / && go mod download -json "$1" | sed -n 's/.*"Dir": "\(.*\)".*/\1/p'); }
 
 step_render() {
-    local all=(--set 'tls.client.enabled=true,tls.client.requireCertificate=true,auth.enabled=true')
+    local all=(--set tls.client.requireCertificate=true)
     local operators=(--set 'tls.peer.issuerRef.name=ca,tls.client.issuerRef.name=ca,zones.source=pod'
         --set 'metrics.serviceMonitor.enabled=true,metrics.rules.enabled=true,metrics.dashboards.enabled=true'
         --set-json 'networkPolicy.clientsFrom=[{"podSelector": {"matchLabels": {"app": "web"}}}]')
@@ -52,13 +54,13 @@ step_render() {
     helm lint --strict --quiet "$chart" "${all[@]}" "${operators[@]}"
     cmp <(helm template db "$chart" "${all[@]}") <(helm template db "$chart" "${all[@]}")
     prints replicas helm template db "$chart" --set replicas=2
-    prints 'peer port' helm template db "$chart" --set auth.enabled=true,tls.peer.enabled=false
+    prints 'peer port' helm template db "$chart" --set tls.peer.enabled=false
     prints replicaCount helm template db "$chart" --set replicaCount=3
-    prints 'set tls.client.enabled' helm template db "$chart" --set tls.client.requireCertificate=true
+    prints 'set tls.client.enabled' helm template db "$chart" "${open[@]}" --set tls.client.requireCertificate=true
     prints 'init.follow.from' helm template db "$chart" --set init.follow.delay=1h
     prints 'excludes init.restore' helm template db "$chart" --set init.follow.from=/a,init.restore.from=/a
     prints 'archive of its own' helm template db "$chart" --set init.follow.from=/a,archive.url=/a/
-    prints 'set auth.existingSecret' helm template db "$chart" --set init.follow.from=/a,auth.enabled=true
+    prints 'set auth.existingSecret' helm template db "$chart" --set init.follow.from=/a
 
     manager=$(module_dir github.com/cert-manager/cert-manager@v1.19.1)
     prometheus=$(module_dir github.com/prometheus-operator/prometheus-operator@v0.86.1)/example/prometheus-operator-crd
@@ -80,11 +82,12 @@ step_render() {
 step_install() {
     local begun zone
     begun=$(now_ms)
-    helm install holdfast "$chart" --values "$here/values.yaml" "${wait[@]}"
+    helm install holdfast "$chart" --values "$here/values.yaml" "${open[@]}" "${wait[@]}"
     result "install" $(($(now_ms) - begun))
     ctl status
     for zone in a b c; do prints "$(pod_on "$zone") .* $zone | $zone .*$(pod_on "$zone")" ctl topology; done
     helm test holdfast
+    prints 'on by default' helm upgrade holdfast "$chart" --values "$here/values.yaml"
     start_writer service http://holdfast:2379
     start_writer members "$(printf 'http://holdfast-%d:2379, ' 0 1 2)"
     measure "no fault"
@@ -233,8 +236,8 @@ step_restore() {
     id=$(cluster_id)
     helm uninstall holdfast --wait --cascade foreground
     kubectl delete pvc --selector app.kubernetes.io/instance=holdfast
-    helm install holdfast "$chart" --values "$here/values.yaml" --set init.restore.from=s3://archive/holdfast \
-        --set-string "init.restore.timeline=$id" --wait >/dev/null
+    helm install holdfast "$chart" --values "$here/values.yaml" "${open[@]}" \
+        --set-string "init.restore.from=s3://archive/holdfast,init.restore.timeline=$id" --wait >/dev/null
     eventually 120 prints "init.replaces=$id" job_log
     serves_nothing holdfast-{0,1,2}
     prints 'Failed|failed' upgrade --set-string "init.replaces=$id,init.restore.from=" "${wait[@]}"
@@ -245,12 +248,12 @@ step_restore() {
     LOSS_MS=$archive_loss_ms measure "install again from the archive"
 }
 
-# A release of its own, with client TLS and authentication.
+# A release of its own, with the defaults: client TLS and authentication.
 step_secure() {
     local secrets=(secret safe-holdfast-{root,peer-ca,peer-tls,client-ca}) before
     local in_pod=(kubectl exec safe-holdfast-0 --)
-    helm install safe "$chart" --values "$here/values.yaml" "${wait[@]}" \
-        --set archive.url=,tls.client.enabled=true,auth.enabled=true
+    helm install safe "$chart" --values "$here/values.yaml" "${wait[@]}" --set archive.url=
+    ! kubectl logs "$(job safe-holdfast)" | grep 'Authentication enabled' || fail "it has served without authentication"
     helm test safe
     "${in_pod[@]}" holdfastctl put key value
     prints 'user name is empty' "${in_pod[@]}" env HOLDFASTCTL_USER= holdfastctl get key
@@ -274,12 +277,16 @@ step_template() {
     local in_pod=(kubectl exec plain-0 --) file=$KUBE_DIR/plain.yaml
     apply() {
         helm template plain "$chart" --skip-tests --values "$here/values.yaml" \
-            --set archive.url=,fullnameOverride=plain,tls.peer.enabled=false "$@" >"$file"
+            --set archive.url=,fullnameOverride=plain,tls.peer.enabled=false,auth.enabled=false "$@" >"$file"
         kubectl apply --server-side --filename "$file" >/dev/null
     }
-    apply
+    apply --set tls.client.enabled=false
     kubectl wait --for condition=Complete "$(job plain)" --timeout 3m
     "${in_pod[@]}" holdfastctl put key value
+
+    apply
+    kubectl wait --for condition=Failed "$(job plain)" --timeout 3m
+    prints 'tls.client.enabled is on by default' kubectl logs "$(job plain)"
 
     apply --set tls.client.enabled=true
     kubectl delete pod plain-{0,1,2}
@@ -299,7 +306,7 @@ step_template() {
 
 # Two releases of their own, with client TLS and authentication. Their values name no role after the installation.
 step_region() {
-    local secure=(--values "$here/values.yaml" --set 'replicas=1,tls.client.enabled=true,auth.enabled=true')
+    local secure=(--values "$here/values.yaml" --set replicas=1)
     local follow=(--set 'auth.existingSecret=east-holdfast-root,archive.existingSecret=,archive.optionsSecret=options')
     local release id
     on() { kubectl exec "$1-holdfast-0" -- holdfastctl "${@:2}"; }
@@ -371,7 +378,7 @@ step_migrate() {
 
     kubectl create secret generic etcd-root --from-literal "password=$password"
     helm install new "$chart" --values "$here/values.yaml" "${wait[@]}" >/dev/null \
-        --set archive.url=s3://archive/new,auth.enabled=true,auth.existingSecret=etcd-root
+        --set archive.url=s3://archive/new,tls.client.enabled=false,auth.existingSecret=etcd-root
     on_new migrate check "${from[@]}"
     on_new migrate start "${from[@]}"
     prints '^first$' on_new get key

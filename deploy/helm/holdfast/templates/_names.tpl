@@ -1,3 +1,16 @@
+{{/*
+Begins each template. Turns on client TLS and authentication unless they are set, and lists these values in
+`.Values.byDefault`, so that a release that has them off is not switched by an upgrade.
+*/}}
+{{- define "holdfast.defaults" -}}
+{{- range $name, $section := dict "auth.enabled" .Values.auth "tls.client.enabled" .Values.tls.client -}}
+  {{- if not (kindIs "bool" $section.enabled) -}}
+    {{- $_ := set $section "enabled" true -}}
+    {{- $_ := set $.Values "byDefault" (append ($.Values.byDefault | default list) $name) -}}
+  {{- end -}}
+{{- end -}}
+{{- end }}
+
 {{/* At most 40 characters, so that the names of the Jobs fit into a label. */}}
 {{- define "holdfast.name" -}}
 {{- $default := contains "holdfast" .Release.Name | ternary .Release.Name (print .Release.Name "-holdfast") -}}

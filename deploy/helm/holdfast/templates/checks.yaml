@@ -1,3 +1,4 @@
+{{- include "holdfast.defaults" . -}}
 {{- /* Combinations of values that the schema would reject without a useful message. */ -}}
 {{- range $port, $tls := .Values.tls }}
   {{- if and $tls.issuerRef $tls.existingSecret }}
@@ -12,9 +13,17 @@
     {{- fail "the chart needs a client certificate of your CA: set tls.client.existingRootSecret" }}
   {{- end }}
 {{- end }}
+{{- with lookup "v1" "ConfigMap" .Release.Namespace (print (include "holdfast.name" .) "-cluster") }}
+  {{- $enabled := splitList "," (.data.enabled | default "") }}
+  {{- range $.Values.byDefault }}
+    {{- if not (has . $enabled) }}
+      {{- fail (print . " is on by default, but this release may have it off: set it to false, or to true once the clients are ready") }}
+    {{- end }}
+  {{- end }}
+{{- end }}
 {{- $hasLogin := or .Values.auth.enabled .Values.tls.client.requireCertificate }}
 {{- if and $hasLogin (not .Values.tls.peer.enabled) }}
-  {{- fail "clients could bypass authentication through the peer port: set tls.peer.enabled=true" }}
+  {{- fail "passwords and data would cross the peer port in clear text: set tls.peer.enabled=true, or auth.enabled=false" }}
 {{- end }}
 {{- if and .Values.tls.peer.existingSecret (eq .Values.tls.peer.existingSecret .Values.tls.client.existingSecret) }}
   {{- fail "a client's certificate would open the peer port: use another CA in tls.peer.existingSecret" }}

@@ -1,3 +1,4 @@
+{{- include "holdfast.defaults" . -}}
 {{- $name := include "holdfast.name" . -}}
 {{- $suffix := print "-reconcile-" (include "holdfast.jobSuffix" .) -}}
 {{- $pods := splitList " " (include "holdfast.possiblePods" .) | toJson -}}
@@ -23,6 +24,13 @@ spec:
             - --job-timeout={{ .Values.job.timeout }}
             {{- if .Values.auth.enabled }}
             - --enable-auth
+            - --enabled=auth.enabled
+            {{- end }}
+            {{- if .Values.tls.client.enabled }}
+            - --enabled=tls.client.enabled
+            {{- end }}
+            {{- range .Values.byDefault }}
+            - --by-default={{ . }}
             {{- end }}
             {{- if .Values.tls.peer.enabled }}
             - --peer-cacert=/etc/holdfast/peer/ca.crt
@@ -45,6 +53,14 @@ spec:
             {{- end }}
             {{- with .snapshot }}
             - {{ print "--restore-snapshot=" . | quote }}
+            {{- end }}
+            {{- if or .from .snapshot }}
+            {{- with .users }}
+            - --users={{ . }}
+            {{- end }}
+            {{- if .newPrimary }}
+            - --new-primary
+            {{- end }}
             {{- end }}
             {{- end }}
             {{- with .Values.init.follow }}{{ if .from }}

@@ -1,3 +1,4 @@
+{{- include "holdfast.defaults" . -}}
 {{- /* No template generates a secret, so the chart renders the same each time. */ -}}
 {{- $name := include "holdfast.name" . -}}
 {{- $own := list -}}

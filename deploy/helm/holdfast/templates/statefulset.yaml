@@ -1,3 +1,4 @@
+{{- include "holdfast.defaults" . -}}
 {{- $name := include "holdfast.name" . -}}
 {{- $readsNode := eq .Values.zones.source "node" -}}
 

@@ -1,3 +1,4 @@
+{{- include "holdfast.defaults" . -}}
 {{- $env := include "holdfast.ctlEnv" (list . (include "holdfast.clientUrl" (list . (include "holdfast.name" .)))) -}}
 # For `helm test`: all members are ready, and the Service serves writes, reads, watches and locks. A secondary
 # must serve reads and keep up with its primary.
