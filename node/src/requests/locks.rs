@@ -40,22 +40,27 @@ pub struct LockWaiter {
     pub created: Revision,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LockOutcome {
     /// First in the queue at this revision.
     Acquired(Revision),
     /// The key was deleted, possibly with its lease.
     KeyDeleted,
+    /// This ordinary key is ahead in the queue, and would stay there.
+    Blocked(Bytes),
 }
 
 impl Reads {
-    /// Resolves when the key is first, or deleted. Has no timeout: drop the future to give up.
+    /// Resolves when the key is first, deleted or blocked. Has no timeout: drop the future to give up.
     pub async fn wait_for_lock(self: &Arc<Self>, waiter: &LockWaiter) -> Result<LockOutcome, RequestError> {
         self.catch_up(waiter.created).await?;
         loop {
             let position = self.position(waiter).await?;
             if !position.exists {
                 return Ok(LockOutcome::KeyDeleted);
+            }
+            if let Some(key) = position.ordinary_key {
+                return Ok(LockOutcome::Blocked(key));
             }
             let Some(predecessor) = position.predecessor else { return Ok(LockOutcome::Acquired(position.revision)) };
             let from = position.revision.next();

@@ -26,6 +26,8 @@ pub struct QueuePosition {
     pub exists: bool,
     /// The key before it; the holder has none.
     pub predecessor: Option<Bytes>,
+    /// A key before it that belongs to no lock, so that no release will delete it.
+    pub ordinary_key: Option<Bytes>,
 }
 
 /// The key that holds the lock, if any. `prefix` is from [`key::prefix_of_name`] or [`key::prefix_of_key`].
@@ -42,14 +44,20 @@ pub fn holder(view: &dyn View, prefix: &[u8]) -> Result<Option<QueuedKey>, ReadE
 
 /// The position of `waiter` among the keys with its `prefix`.
 pub fn position(view: &dyn View, prefix: &[u8], waiter: &QueuedKey) -> Result<QueuePosition, ReadError> {
-    let mut position = QueuePosition { revision: mvcc::revision(view)?, exists: false, predecessor: None };
+    let revision = mvcc::revision(view)?;
+    let mut position = QueuePosition { revision, exists: false, predecessor: None, ordinary_key: None };
     let mut nearest = Revision(0);
     mvcc::scan_keys(view, &key::queue_range(prefix), AsOf::Newest, &mut |key, meta| {
         if key == waiter.key.as_ref() {
             position.exists = meta.create_revision == waiter.created;
-        } else if meta.create_revision < waiter.created && meta.create_revision > nearest {
-            nearest = meta.create_revision;
-            position.predecessor = Some(Bytes::copy_from_slice(key));
+        } else if meta.create_revision < waiter.created {
+            if meta.create_revision > nearest {
+                nearest = meta.create_revision;
+                position.predecessor = Some(Bytes::copy_from_slice(key));
+            }
+            if !key::is_waiter_key(key, meta.lease) {
+                position.ordinary_key.get_or_insert_with(|| Bytes::copy_from_slice(key));
+            }
         }
         Ok::<_, ReadError>(ControlFlow::Continue(()))
     })?;

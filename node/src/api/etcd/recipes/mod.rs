@@ -53,6 +53,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const LATE_OUTCOME_WAIT: Duration = Duration::from_secs(10);
 /// How long deleting an abandoned key is retried. Otherwise it ends with its lease.
 const DEQUEUE_TIMEOUT_MS: u64 = 60_000;
+/// Of a key in an error. gRPC libraries reject a status of over 8 KiB.
+const NAMED_KEY_BYTES_MAX: usize = 512;
 
 pub struct LockRecipe {
     context: ApiContext,
@@ -172,6 +174,9 @@ impl LockRecipe {
                     self.check_read_access(&enqueued.waiter.prefix, &call).map(|()| reached)
                 }
                 Ok(LockOutcome::KeyDeleted) => Err(grpc_status::session_expired()),
+                Ok(LockOutcome::Blocked(key)) => {
+                    self.check_read_access(&enqueued.waiter.prefix, &call).and(Err(blocked_by(&key)))
+                }
                 Err(error) => Err(error.into()),
             },
         };
@@ -348,6 +353,14 @@ impl LockRecipe {
         let request = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
         Ok(self.kv.answer_delete_range(request, Ok(None), call).await?.header)
     }
+}
+
+/// etcd would wait until the key is deleted.
+fn blocked_by(key: &[u8]) -> Status {
+    let key = key[..key.len().min(NAMED_KEY_BYTES_MAX)].escape_ascii();
+    Status::failed_precondition(format!(
+        "holdfast: lock blocked by an ordinary key: {key}; use another name for the lock or election, or move that key"
+    ))
 }
 
 /// Retries until success, a permanent error or the deadline.
