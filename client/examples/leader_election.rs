@@ -25,7 +25,7 @@ async fn run_candidate(client: &Client, name: &str) -> Result<(), Error> {
     let leadership = client.campaign(ELECTION, name, TTL_S).await?;
     println!("{name} leads with token {}", leadership.token());
 
-    // Guarded, because a paused leader learns too late that it has been replaced.
+    // `lost` ends the work before another candidate can lead. The guard rejects a write that is delayed on its way.
     let work = leadership.guarded().put("schedule", format!("made by {name}"));
     tokio::select! {
         biased;

@@ -16,10 +16,12 @@ use crate::call::ReadLatency;
 use crate::call::budget::RetryBudget;
 use crate::call::idempotency::KeySource;
 use crate::call::priority::InFlightLimits;
+use crate::connection::conflict::ConflictCheck;
 use crate::connection::connect::{Connector, NO_LOGIN, not_connected};
 use crate::connection::discovery::Discovery;
 use crate::connection::endpoints::{Connection, Endpoint, Endpoints, TermChange};
 use crate::connection::leader_search::LeaderSearch;
+use crate::coordination::lease::KeptLeases;
 use crate::retry::{self, FailureKind};
 use crate::stats::Counters;
 use crate::{Options, rt};
@@ -42,9 +44,11 @@ pub(crate) struct ClientCore {
     pub(crate) budget: RetryBudget,
     pub(crate) in_flight: InFlightLimits,
     pub(crate) discovery: Discovery,
+    pub(crate) conflict_check: ConflictCheck,
     pub(crate) keys: KeySource,
     pub(crate) read_latency: ReadLatency,
     pub(crate) counters: Counters,
+    pub(crate) kept_leases: KeptLeases,
     identity: Option<Identity>,
     /// A search for the leader is running.
     is_searching_leader: AtomicBool,
@@ -60,9 +64,11 @@ impl ClientCore {
             budget: RetryBudget::new(),
             in_flight: InFlightLimits::new(options.concurrency),
             discovery: Discovery::default(),
+            conflict_check: ConflictCheck::default(),
             keys: KeySource::default(),
             read_latency: ReadLatency::default(),
             counters: Counters::default(),
+            kept_leases: KeptLeases::default(),
             identity: options.login.clone().map(Identity::new),
             is_searching_leader: AtomicBool::new(false),
             is_polling_roles: AtomicBool::new(false),
@@ -102,17 +108,27 @@ impl ClientCore {
     }
 
     /// Like [`connection`](Self::connection), with a short timeout if there are other endpoints. The attempt goes on in
-    /// the background, so slow endpoints are reached in the end.
-    pub(crate) async fn quick_connection(&self, slot: &Endpoint, deadline: rt::Instant) -> Result<Connection, Status> {
+    /// the background, so slow endpoints are reached in the end. Fails if the endpoints belong to unrelated primaries.
+    pub(crate) async fn quick_connection(
+        self: &Arc<Self>,
+        slot: &Endpoint,
+        deadline: rt::Instant,
+    ) -> Result<Connection, Status> {
         let wait = rt::time_until(deadline).mul_f64(ATTEMPT_SHARE).min(SLOW_ENDPOINT_AFTER);
-        if !self.endpoints.has_several() || wait < WAIT_MIN {
+        if !self.endpoints.has_several() {
             return self.connection(slot, deadline).await;
         }
         let late = |status| {
             let is_late = crate::connection::connect::is_connect_deadline_exceeded(&status);
             if is_late { not_connected(format_args!("no response: {}, {wait:.0?}", slot.address)) } else { status }
         };
-        let connection = self.open(slot, rt::Instant::now() + wait).await.map_err(late)?;
+        let connection = if wait < WAIT_MIN {
+            self.open(slot, deadline).await?
+        } else {
+            self.open(slot, rt::Instant::now() + wait).await.map_err(late)?
+        };
+        let checked = rt::timeout_at(deadline, self.check_endpoint(slot, &connection, wait.max(WAIT_MIN))).await;
+        checked.unwrap_or_else(|_| Err(crate::connection::connect::connect_deadline_exceeded(&slot.address)))?;
         self.authenticate_connection(slot, connection, deadline).await
     }
 
@@ -235,7 +251,7 @@ impl ClientCore {
         leader
     }
 
-    async fn status_of(self: &Arc<Self>, slot: &Endpoint) -> Option<StatusResponse> {
+    pub(crate) async fn status_of(self: &Arc<Self>, slot: &Endpoint) -> Option<StatusResponse> {
         let connection = self.open(slot, rt::Instant::now() + LEADER_SEARCH_TIMEOUT).await.ok()?;
         let mut stub = MaintenanceClient::new(connection.channel);
         let answer = rt::timeout(LEADER_SEARCH_TIMEOUT, stub.status(StatusRequest {})).await.ok()?.ok()?.into_inner();

@@ -83,7 +83,21 @@ pub enum Error {
         id: i64,
     },
 
-    /// The queue key of a lock or an election was deleted by another client while this one waited.
+    /// No renewal of the lease was acknowledged in time, so it may expire at any moment. It is not renewed any more.
+    #[error("lease not renewed in time: {id:016x}; stop what depends on it, because it is about to expire")]
+    LeaseNotRenewed {
+        /// The lease ID.
+        id: i64,
+    },
+
+    /// An ordinary key is in the queue of a lock or an election, where it would stay ahead of all clients.
+    #[error("lock blocked by an ordinary key: {key}; use another name for the lock or election, or move that key")]
+    LockBlocked {
+        /// The ordinary key.
+        key: String,
+    },
+
+    /// The queue key of a lock or an election was deleted, alone or with its lease, or was detached from its lease.
     #[error("lock key deleted: {key}; acquire the lock again")]
     LockLost {
         /// The deleted key.
@@ -147,8 +161,10 @@ impl Error {
             }
             Self::Interrupted { .. } => Some(Code::Unavailable),
             Self::Compacted { .. } => Some(Code::OutOfRange),
+            Self::LockBlocked { .. } => Some(Code::FailedPrecondition),
             Self::LeaseGone { .. } | Self::LockLost { .. } => Some(Code::NotFound),
             Self::ResponseLost { .. }
+            | Self::LeaseNotRenewed { .. }
             | Self::WatchCanceled { .. }
             | Self::InvalidArgument(_)
             | Self::Snapshot(_)

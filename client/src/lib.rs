@@ -135,7 +135,7 @@
 //! client.put("workers/7", "up").lease(lease.id).await?;
 //!
 //! let keeper = client.lease_keep_alive(lease.id).await?; // renews until it is dropped
-//! let why = keeper.lost().await; // returns only when the lease is gone
+//! let why = keeper.lost().await; // returns when the lease is gone, or just before it can expire
 //! println!("no longer registered: {why}");
 //! # Ok(())
 //! # }
@@ -155,8 +155,14 @@
 //!
 //! ```no_run
 //! # use holdfast_client::{Client, Code, Error};
+//! # async fn send_report() {}
 //! # async fn example(client: Client) -> Result<(), Error> {
 //! let lock = client.lock("jobs", 10).await?; // kept alive; its lease ends 10 s after the last renewal
+//! tokio::select! {
+//!     biased;
+//!     why = lock.lost() => return Err(why), // also if this process is cut off: before the next holder starts
+//!     () = send_report() => {}
+//! }
 //! // Rejected if this process was paused so long that another client holds the lock by now.
 //! match lock.guarded().put("config", "new").await {
 //!     Ok(_) => lock.unlock().await?,
@@ -202,6 +208,9 @@
 //!
 //! With only a secondary's endpoints, serializable reads, watches and the administration of that cluster work. Other
 //! requests fail with a text that names the primary. The client never connects to the URLs in that text.
+//!
+//! While the endpoints belong to primaries that are unrelated, requests fail with [`Error::Unavailable`] and a text
+//! that names them. A cluster that takes over the addresses of a lost one is used like its predecessor.
 //!
 //! # OpenTelemetry
 //!

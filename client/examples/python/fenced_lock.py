@@ -10,12 +10,30 @@ import sys
 import aetcd
 
 TTL_S = 10
+# The work must end within this time after it is cancelled.
+SHUTDOWN_S = 2
 
 
 async def acquire(client):
     lock = client.lock(b"locks/export", ttl=TTL_S)
     await lock.acquire(timeout=None)
     return lock
+
+
+async def while_held(lock, work):
+    """Renews the lock while `work()` runs. Cancels the work before the lease can expire, or if the lock is lost."""
+
+    async def renew():
+        sent = asyncio.get_running_loop().time()
+        if (await lock.lease.refresh()).TTL <= 0 or not await lock.is_acquired():
+            raise RuntimeError("lock lost")
+        return sent + TTL_S - SHUTDOWN_S
+
+    async with asyncio.timeout_at(await renew()) as safe_until, asyncio.TaskGroup() as tasks:
+        task = tasks.create_task(work())
+        while not (await asyncio.wait([task], timeout=TTL_S / 10))[0]:
+            safe_until.reschedule(await renew())
+    return task.result()
 
 
 async def fenced_put(client, lock, key, value):
@@ -29,12 +47,12 @@ async def main(endpoint):
     host, port = endpoint.rsplit(":", 1)
     async with aetcd.Client(host, int(port), timeout=5) as client:
         first = await acquire(client)
-        await fenced_put(client, first, b"export", b"by the first holder")
+        await while_held(first, lambda: fenced_put(client, first, b"export", b"by the first holder"))
 
         # The same happens when the first holder is paused for longer than the TTL.
         await first.lease.revoke()
         second = await acquire(client)
-        await fenced_put(client, second, b"export", b"by the second holder")
+        await while_held(second, lambda: fenced_put(client, second, b"export", b"by the second holder"))
         print(f"fencing tokens: {first.revision}, then {second.revision}")
 
         is_written = await fenced_put(client, first, b"export", b"too late")

@@ -44,7 +44,9 @@ impl Client {
     /// than Holdfast.
     pub async fn topology(&self) -> Result<TopologyResponse, Error> {
         let given = self.endpoints();
-        let (mut seen, mut failed) = self.query_topology(&given, None).await;
+        let ((mut seen, mut failed), checked) =
+            futures::join!(self.query_topology(&given, None), self.check_endpoints());
+        checked?;
         if failed.as_ref().is_some_and(|status| self.core.is_token_error(status.message())) {
             (seen, failed) = self.query_topology(&given, None).await;
         }

@@ -12,6 +12,7 @@ use super::overdue::Overdue;
 use super::{HasHeader, Reply, Route};
 use crate::call::idempotency::{KEYS_UNSUPPORTED, OUTCOME_FORGOTTEN, RECORDS_FULL, WriteKey, keys_unsupported};
 use crate::client_core::ClientCore;
+use crate::connection::conflict::is_conflict;
 use crate::connection::connect::{Channel, is_connect_deadline_exceeded, is_not_connected};
 use crate::connection::endpoints::{Endpoint, Target};
 use crate::retry::{self, Backoff, FailureKind, RequestKind};
@@ -230,7 +231,7 @@ where
         if self.core.is_token_error(text) {
             return self.count_renewal();
         }
-        if retry::is_size_error(failure) {
+        if retry::is_size_error(failure) || is_conflict(failure) {
             return false;
         }
         if retry::is_not_primary(failure) {

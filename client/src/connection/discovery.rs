@@ -1,7 +1,7 @@
 //! Finds out whether the cluster accepts idempotency keys, in which zone each endpoint is, and its role.
 //!
 //! A probe sends `Topology.Describe` to all endpoints, in a task of its own. At most one runs at a time. Callers wait
-//! only for the first response that decides their question, so a dead endpoint does not delay them.
+//! only for the responses that decide their question, so a dead endpoint does not delay them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use tonic::{Code, Status};
 use crate::call::idempotency::keys_unsupported;
 use crate::client_core::ClientCore;
 use crate::connection::connect::request_timeout_text;
-use crate::connection::endpoints::{Connection, Endpoint};
-use crate::retry::{self, FailureKind};
+use crate::connection::endpoints::{Claim, Connection, Endpoint};
+use crate::retry::{self, FailureKind, RequestKind};
 use crate::{Client, Error, rt};
 
 /// How long the zones, and at most a negative result, are used before the next probe.
@@ -40,6 +40,7 @@ struct Findings {
     accepts_keys: Option<bool>,
     is_probing: bool,
     probes: u32,
+    first_begun_at: Option<rt::Instant>,
     finished_at: Option<rt::Instant>,
     last_failure: Option<Status>,
 }
@@ -152,13 +153,23 @@ impl ClientCore {
     }
 
     /// The first callers wait briefly for an endpoint of the primary. A secondary would serve some of their requests.
+    /// They also wait for most other endpoints, which may belong to an unrelated primary.
     pub(crate) async fn learn_roles(self: &Arc<Self>, deadline: rt::Instant) {
         let is_probed = self.discovery.findings.borrow().finished_at.is_some();
-        if !is_probed && self.endpoints.has_several() {
-            self.start_probe(REFRESH_INTERVAL);
-            self.discovery.wait_for_first_probe(deadline, |_| self.endpoints.is_choice_confirmed()).await;
-            self.endpoints.skip_choice_unless_probed();
+        if is_probed || !self.endpoints.has_several() {
+            return;
         }
+        self.start_probe(REFRESH_INTERVAL);
+        let begun = self.discovery.findings.borrow().first_begun_at.unwrap_or_else(rt::Instant::now);
+        let is_late = begun.elapsed() >= FIRST_PROBE_WAIT_MAX;
+        let is_decided = || (is_late || self.endpoints.has_most_claims()) && self.endpoints.is_choice_confirmed();
+        if !is_decided() {
+            self.discovery.wait_for_first_probe(deadline, |_| is_decided()).await;
+            // The other endpoints get as long again: enough for those that are up and equally near.
+            let rest = begun.elapsed().min(rt::time_until(begun + FIRST_PROBE_WAIT_MAX));
+            self.discovery.wait_until(rt::Instant::now() + rest.min(rt::time_until(deadline) / 4), |_| false).await;
+        }
+        self.endpoints.skip_choice_unless_probed();
     }
 
     /// Starts a probe, unless one is running or ended less than `age_max` ago.
@@ -167,6 +178,7 @@ impl ClientCore {
             let is_due = !findings.is_probing && findings.finished_at.is_none_or(|end| end.elapsed() >= age_max);
             if is_due {
                 findings.is_probing = true;
+                findings.first_begun_at.get_or_insert_with(rt::Instant::now);
                 findings.probes = findings.probes.saturating_add(1);
                 findings.accepts_keys = findings.accepts_keys.filter(|accepts_keys| *accepts_keys);
             }
@@ -199,7 +211,8 @@ impl ClientCore {
     /// 0 for a server without `Describe`.
     pub(super) async fn feature_level(self: &Arc<Self>, slot: &Endpoint) -> Result<u32, Status> {
         let timeout = self.options.read_attempt_timeout;
-        let connection = self.open(slot, rt::Instant::now() + self.options.connect_timeout + timeout).await?;
+        let opened = self.open(slot, rt::Instant::now() + self.options.connect_timeout + timeout).await;
+        let connection = opened.inspect_err(|_| slot.record_claim(Claim::Silent))?;
         let level = self.describe(slot, &connection, timeout).await;
         if level.as_ref().is_err_and(retry::is_transport_error) {
             slot.disconnect(&connection);
@@ -207,8 +220,8 @@ impl ClientCore {
         level.map(Option::unwrap_or_default)
     }
 
-    /// Records the endpoint's zone and role, and returns the feature level; `None` for a server without `Describe`.
-    async fn describe(
+    /// Records the endpoint's zone, role and claim. Returns the feature level; `None` for a server without `Describe`.
+    pub(super) async fn describe(
         self: &Arc<Self>,
         slot: &Endpoint,
         connection: &Connection,
@@ -221,17 +234,46 @@ impl ClientCore {
                 let cluster_id = description.header.unwrap_or_default().cluster_id;
                 self.endpoints.record_role(cluster_id, &description);
                 self.record_cluster(slot, cluster_id);
+                slot.record_claim(Claim::of(&description));
                 slot.record_zone(description.zone);
                 Ok(Some(description.feature_level))
             }
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(None),
-            Ok(Err(status)) => Err(status),
-            Err(_) => Err(Status::deadline_exceeded(request_timeout_text(&slot.address))),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                if self.endpoints.has_several() {
+                    // Its answer names the cluster.
+                    self.status_of(slot).await;
+                }
+                slot.record_claim(Claim::Etcd);
+                Ok(None)
+            }
+            Ok(Err(status)) => {
+                let is_rejected = retry::classify(&status) == FailureKind::Rejected;
+                slot.record_claim(if is_rejected { Claim::NotPrimary } else { Claim::Silent });
+                Err(status)
+            }
+            Err(_) => {
+                slot.record_claim(Claim::Silent);
+                Err(Status::deadline_exceeded(request_timeout_text(&slot.address)))
+            }
         }
     }
 }
 
 impl Client {
+    /// Waits up to 0.5 s for all endpoints, and checks that they do not belong to unrelated primaries. Every request
+    /// checks that too, but only with the endpoints that have answered so far. Needs no quorum.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`], with a text that names two such endpoints.
+    pub async fn check_endpoints(&self) -> Result<(), Error> {
+        if !self.core.endpoints.has_several() {
+            return Ok(());
+        }
+        self.core.start_probe(REFRESH_INTERVAL);
+        self.core.discovery.wait_for_first_probe(self.request_deadline(), |_| false).await;
+        self.core.require_one_primary().await.map_err(|status| retry::into_error(RequestKind::Read, &status))
+    }
+
     /// Whether the cluster executes a write with an idempotency key at most once. etcd does not, nor does Holdfast
     /// below feature level 3. Needs no quorum.
     ///

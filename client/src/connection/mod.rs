@@ -5,6 +5,7 @@
 //! breaker        skips an endpoint for a while after it has failed
 //! discovery      finds the zone of each endpoint, and whether the cluster accepts idempotency keys
 //! primary_search follows a switch of the primary, with the endpoints of several clusters
+//! conflict       fails requests while the endpoints belong to unrelated primaries
 //! leader_search  why no leader was found, for the error of a request that times out
 //! connect        turns an address into a channel; a simulator replaces the transport here
 //! dial           the socket below a channel
@@ -15,6 +16,7 @@
 //! connect is marked as such, so `call` knows that the request was not sent and may be repeated.
 
 pub(crate) mod breaker;
+pub(crate) mod conflict;
 pub(crate) mod connect;
 mod dial;
 pub(crate) mod discovery;

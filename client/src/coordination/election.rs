@@ -9,13 +9,15 @@ use holdfast_proto::mvccpb::event::EventType;
 use holdfast_proto::mvccpb::{Event, KeyValue};
 use tonic::Code;
 
-use crate::coordination::lock_queue::{self, QueuedKey, SessionOwner, queue_prefix};
+use crate::coordination::key_monitor::KeyMonitor;
+use crate::coordination::lock_queue::{self, QueuedKey, SessionOwner, queue_prefix, require_queue_key};
 use crate::{Client, Compare, Error, Guard, GuardedClient, Priority, Put, Session, Txn, Update, Watch};
 
 /// A leadership. Dropping it resigns, in the background. The notes on pauses at [`Lock`](crate::Lock) apply here too.
 #[derive(Debug)]
 #[must_use = "the leadership is given up when this is dropped"]
 pub struct Leadership {
+    monitor: KeyMonitor,
     queued_key: QueuedKey,
     header: ResponseHeader,
 }
@@ -24,7 +26,7 @@ impl Client {
     /// Waits until it is elected in the election `name`, in a session of its own that ends with the leadership.
     ///
     /// # Errors
-    /// [`Error::LeaseGone`] if the session is lost while waiting. Dropping the future leaves the queue.
+    /// As for [`Client::lock`].
     pub async fn campaign(
         &self,
         name: impl Into<Vec<u8>>,
@@ -35,6 +37,9 @@ impl Client {
     }
 
     /// The leader of the election `name`: its key, and as value its latest proclamation. `None` without a leader.
+    ///
+    /// # Errors
+    /// [`Error::LockBlocked`] if the oldest key below the name is an ordinary one.
     pub async fn leader(&self, name: impl Into<Vec<u8>>) -> Result<Option<KeyValue>, Error> {
         Ok(self.queue_holder(&name.into()).await?.1)
     }
@@ -62,7 +67,7 @@ impl Session {
     /// Waits until it is elected in the election `name`. If this session already leads, proclaims `value`.
     ///
     /// # Errors
-    /// [`Error::LeaseGone`] if the session is lost while waiting. Dropping the future leaves the queue.
+    /// As for [`Client::lock`].
     pub async fn campaign(&self, name: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Result<Leadership, Error> {
         run_campaign(self.clone(), name.into(), value.into(), SessionOwner::Key).await
     }
@@ -75,12 +80,22 @@ async fn run_campaign(
     session_owner: SessionOwner,
 ) -> Result<Leadership, Error> {
     let entered = lock_queue::enqueue(session, name, value.clone(), session_owner).await?;
-    let leadership = Leadership { queued_key: entered.queued_key, header: entered.header };
     if entered.existing.is_some_and(|kv| kv.value != value) {
-        leadership.proclaim(value).await?;
+        proclaim(&entered.queued_key, value).await?;
     }
-    leadership.queued_key.wait_until_first().await?;
-    Ok(leadership)
+    let elected = entered.queued_key.wait_until_first().await?;
+    let monitor = KeyMonitor::start(&entered.queued_key, elected.revision);
+    Ok(Leadership { monitor, queued_key: entered.queued_key, header: entered.header })
+}
+
+async fn proclaim(candidate: &QueuedKey, value: Vec<u8>) -> Result<(), Error> {
+    let QueuedKey { session, key, created, .. } = candidate;
+    let put = Put::new(key.clone(), value).lease(session.lease());
+    let txn = Txn::new().when(Compare::create_revision(key.clone()).equal(*created)).then(put);
+    if txn.with(session.client()).await?.succeeded {
+        return Ok(());
+    }
+    Err(Error::Rejected { code: Code::FailedPrecondition, message: "election: not leader".to_owned() })
 }
 
 impl Leadership {
@@ -111,12 +126,12 @@ impl Leadership {
     /// How long the leadership certainly lasts. Zero means that it may be lost.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.queued_key.session.remaining()
+        self.monitor.remaining()
     }
 
-    /// Waits until the session, and with it the leadership, is lost, and returns the reason.
+    /// Waits until the leadership is lost or its lease is about to expire; see [`Lock::lost`](crate::Lock::lost).
     pub async fn lost(&self) -> Error {
-        self.queued_key.session.lost().await
+        self.monitor.lost().await
     }
 
     /// A guard that holds as long as this leadership.
@@ -136,13 +151,7 @@ impl Leadership {
     /// # Errors
     /// [`Error::Rejected`] with `election: not leader` if the leadership is lost.
     pub async fn proclaim(&self, value: impl Into<Vec<u8>>) -> Result<(), Error> {
-        let put = Put::new(self.key(), value).lease(self.queued_key.session.lease());
-        let txn = Txn::new().when(Compare::create_revision(self.key()).equal(self.token())).then(put);
-        let answer = txn.with(self.queued_key.session.client()).await?;
-        if answer.succeeded {
-            return Ok(());
-        }
-        Err(Error::Rejected { code: Code::FailedPrecondition, message: "election: not leader".to_owned() })
+        proclaim(&self.queued_key, value.into()).await
     }
 
     /// Resigns.
@@ -182,6 +191,7 @@ impl Observer {
                     let come = events(watch).await?.and_then(|events| events.into_iter().find_map(put_of));
                     self.state = ObserverState::Unread;
                     if let Some(leader) = come {
+                        require_queue_key(&leader)?;
                         self.watch_leader(leader.clone(), leader.mod_revision).await?;
                     }
                 }

@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
+use crate::coordination::key_monitor::KeyMonitor;
 use crate::coordination::lock_queue::{self, QueuedKey, SessionOwner};
 use crate::{Client, Error, Guard, GuardedClient, Session};
 use holdfast_proto::etcdserverpb::ResponseHeader;
 
 /// A held lock. Dropping it releases it in the background; [`unlock`](Lock::unlock) waits until that is done.
 ///
-/// The lock is exclusive unless this process is paused for longer than the session lasts. Such a pause cannot be
-/// prevented or noticed in time. So write through [`guarded`](Lock::guarded), or pass [`token`](Lock::token) to the
+/// Stop the work when [`lost`](Lock::lost) returns. A process that is paused cannot do that in time, and a request that
+/// it has sent may arrive late. So also write through [`guarded`](Lock::guarded), or pass [`token`](Lock::token) to the
 /// resource that the lock protects; see docs/start/locks.md.
 #[derive(Debug)]
 #[must_use = "the lock is given up when this is dropped"]
 pub struct Lock {
+    monitor: KeyMonitor,
     queued_key: QueuedKey,
     header: ResponseHeader,
 }
@@ -22,8 +24,8 @@ impl Client {
     /// Waits for the lock `name`, in a session of its own that ends with the lock.
     ///
     /// # Errors
-    /// [`Error::LeaseGone`] if the session is lost while waiting. Dropping the future, for example by a timeout, leaves
-    /// the queue.
+    /// [`Error::LeaseGone`] if the session is lost while waiting, and [`Error::LockBlocked`] behind an ordinary key.
+    /// Dropping the future, for example by a timeout, leaves the queue.
     pub async fn lock(&self, name: impl Into<Vec<u8>>, ttl_s: i64) -> Result<Lock, Error> {
         acquire(self.session(ttl_s).await?, name.into(), SessionOwner::Session).await
     }
@@ -34,7 +36,7 @@ impl Session {
     /// [`Lock`].
     ///
     /// # Errors
-    /// [`Error::LeaseGone`] if the session is lost while waiting. Dropping the future leaves the queue.
+    /// As for [`Client::lock`].
     pub async fn lock(&self, name: impl Into<Vec<u8>>) -> Result<Lock, Error> {
         acquire(self.clone(), name.into(), SessionOwner::Key).await
     }
@@ -43,7 +45,8 @@ impl Session {
 async fn acquire(session: Session, name: Vec<u8>, session_owner: SessionOwner) -> Result<Lock, Error> {
     let entered = lock_queue::enqueue(session, name, Vec::new(), session_owner).await?;
     let header = entered.queued_key.wait_until_first().await?;
-    Ok(Lock { queued_key: entered.queued_key, header })
+    let monitor = KeyMonitor::start(&entered.queued_key, header.revision);
+    Ok(Lock { monitor, queued_key: entered.queued_key, header })
 }
 
 impl Lock {
@@ -74,12 +77,16 @@ impl Lock {
     /// How long the lock is certainly held. Zero means that it may be lost.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.queued_key.session.remaining()
+        self.monitor.remaining()
     }
 
-    /// Waits until the session, and with it the lock, is lost, and returns the reason.
+    /// Waits until the lock is lost or its lease is about to expire, and returns the reason: [`Error::LockLost`] if its
+    /// key was deleted, or one of [`KeepAlive::lost`](crate::KeepAlive::lost).
+    ///
+    /// A holder that is cut off from the cluster learns it before another client can get the lock. Work that needs
+    /// time to stop should end earlier, when [`remaining`](Self::remaining) gets short.
     pub async fn lost(&self) -> Error {
-        self.queued_key.session.lost().await
+        self.monitor.lost().await
     }
 
     /// A guard that holds as long as this lock.

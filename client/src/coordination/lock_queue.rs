@@ -6,7 +6,8 @@
 //! ```
 //!
 //! The keys are those of etcd's recipes, so etcd's clients, the servers' Lock and Election services and this library
-//! share one queue. The smallest create revision holds the lock.
+//! share one queue. The smallest create revision holds the lock. Any other key below the name blocks those clients
+//! until it is deleted, so a waiter fails instead of waiting for it.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,8 @@ use crate::{
 /// Interval between two attempts while no server answers, and between checks for due removals. Each attempt has the
 /// timeout of a request.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How many keys ahead of it a waiter checks for ordinary ones.
+const CHECKED_KEYS_MAX: i64 = 1000;
 
 /// Whether only the key is deleted at the end, or the session too, because it was made for this key alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,6 +119,15 @@ pub(crate) fn queue_prefix(name: &[u8]) -> Vec<u8> {
     [name, b"/"].concat()
 }
 
+/// Fails unless the key is named after its lease. It may belong to a lock with a longer name, which ends by itself.
+pub(crate) fn require_queue_key(kv: &KeyValue) -> Result<(), Error> {
+    let sign = if kv.lease < 0 { "-" } else { "" };
+    if kv.lease != 0 && kv.key.ends_with(format!("/{sign}{:x}", kv.lease.unsigned_abs()).as_bytes()) {
+        return Ok(());
+    }
+    Err(Error::LockBlocked { key: kv.key.escape_ascii().to_string() })
+}
+
 /// Creates a key in the queue. If the caller stops waiting, the key is deleted again.
 pub(crate) async fn enqueue(
     session: Session,
@@ -183,7 +195,7 @@ where
     let mut earlier = None;
     loop {
         match attempt().await {
-            Err(error) if is_transient(&error) && !session.remaining().is_zero() => {
+            Err(error) if is_transient(&error) && session.keep_alive().is_within_ttl() => {
                 earlier = Some(error.after(earlier));
                 rt::sleep(RETRY_INTERVAL).await;
             }
@@ -226,7 +238,7 @@ async fn remove_orphans(session: impl Fn() -> Option<Session>) {
             Ok(()) => continue,
             Err(error) if is_transient(&error) => schedule.after_failure(Instant::now()),
             // The keys of a lost session end with its lease.
-            Err(_) if session.lost().now_or_never().is_some() => continue,
+            Err(_) if session.keep_alive().ended().now_or_never().is_some() => continue,
             Err(error) => {
                 if !schedule.was_rejected() {
                     tracing::warn!(%error, key = %key.escape_ascii(), "lock key removal rejected, retrying");
@@ -258,18 +270,19 @@ async fn delete_key(session: &Session, key: &[u8], created: i64) -> Result<(), E
 }
 
 impl QueuedKey {
-    /// Waits until the key is the oldest. Returns the header of the read that shows it.
+    /// Waits until the key is the oldest, and its lease was renewed recently. Returns the header of the read that shows
+    /// it. A waiter holds nothing, so it keeps its place through an outage if its lease does.
     pub(crate) async fn wait_until_first(&self) -> Result<ResponseHeader, Error> {
         tokio::select! {
             biased;
-            why = self.session.lost() => Err(why),
+            why = self.session.keep_alive().ended() => Err(why),
             waited = self.wait() => waited,
         }
     }
 
     async fn wait(&self) -> Result<ResponseHeader, Error> {
         loop {
-            let RangeResponse { header, kvs, .. } = match self.read_key_and_predecessor().await {
+            let RangeResponse { header, kvs, .. } = match self.read_queue().await {
                 Ok(seen) => seen,
                 // The session's keep-alive detects whether the lease is lost.
                 Err(Error::Unavailable { .. }) => {
@@ -282,13 +295,18 @@ impl QueuedKey {
             if !self.is_in(&kvs) {
                 return Err(Error::LockLost { key: self.key.escape_ascii().to_string() });
             }
-            let Some(ahead) = kvs.into_iter().find(|kv| kv.create_revision < self.created) else { return Ok(header) };
-            self.wait_until_deleted(ahead, header.revision + 1).await?;
+            let ahead: Vec<_> = kvs.into_iter().filter(|kv| kv.create_revision < self.created).collect();
+            ahead.iter().rev().try_for_each(require_queue_key)?;
+            match ahead.into_iter().next() {
+                Some(predecessor) => self.wait_until_deleted(predecessor, header.revision + 1).await?,
+                None if self.session.keep_alive().is_fresh() => return Ok(header),
+                None => self.session.keep_alive().wait_until_fresh().await,
+            }
         }
     }
 
     async fn exists(&self) -> Result<bool, Error> {
-        let answer = retry_within_session(&self.session, || self.read_key_and_predecessor()).await?;
+        let answer = retry_within_session(&self.session, || self.read_queue()).await?;
         Ok(self.is_in(&answer.kvs))
     }
 
@@ -300,10 +318,14 @@ impl QueuedKey {
         kvs.iter().any(|kv| kv.key == self.key && kv.create_revision == self.created)
     }
 
-    /// This key, and the one before it.
-    async fn read_key_and_predecessor(&self) -> Result<RangeResponse, Error> {
+    /// This key and those ahead of it, the newest first, with their leases.
+    async fn read_queue(&self) -> Result<RangeResponse, Error> {
         let queue = self.session.client().get(self.queue.clone()).prefix().max_create_revision(self.created);
-        queue.sort(SortBy::CreateRevision, Order::Descending).limit(2).keys_only().await
+        let queue = queue.sort(SortBy::CreateRevision, Order::Descending).limit(CHECKED_KEYS_MAX);
+        let answer = queue.clone().keys_only().await?;
+        // etcd 3.7 omits the leases with the values.
+        let lacks_leases = answer.kvs.len() > 1 && answer.kvs.iter().all(|kv| kv.lease == 0);
+        if lacks_leases { queue.await } else { Ok(answer) }
     }
 
     /// Waits until the key is deleted, or until the queue must be read again for another reason.
@@ -399,6 +421,7 @@ impl Client {
     pub(crate) async fn queue_holder(&self, name: &[u8]) -> Result<(ResponseHeader, Option<KeyValue>), Error> {
         let queue = self.with_priority(Priority::P0).get(queue_prefix(name)).prefix().limit(1);
         let answer = queue.sort(SortBy::CreateRevision, Order::Ascending).await?;
+        answer.kvs.iter().try_for_each(require_queue_key)?;
         Ok((answer.header.unwrap_or_default(), answer.kvs.into_iter().next()))
     }
 }

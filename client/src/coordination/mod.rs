@@ -3,16 +3,18 @@
 //! ```text
 //! lock, election  one holder for each name; `fencing` has the writes that only the holder can make
 //! lock_queue      the queue of keys behind both; `retry_queue` repeats the removal of a key
+//! key_monitor     reports the deletion of its key to a holder
 //! session         a lease that is kept alive, with the keys attached to it
 //! lease           grant, revoke, keep alive
 //! ```
 //!
 //! Every queue key is attached to a lease, so a process that dies releases what it holds. The keys are those of etcd's
-//! recipes, so other clients can share a lock. A paused holder may not notice that it has lost a lock: only the cluster
-//! knows, and it checks every guarded write.
+//! recipes, so other clients can share a lock. A loss is reported before the lease can expire, and when the key is
+//! deleted. A holder that is paused learns it too late, so the cluster also checks every guarded write.
 
 pub(crate) mod election;
 pub(crate) mod fencing;
+mod key_monitor;
 pub(crate) mod lease;
 pub(crate) mod lock;
 mod lock_queue;

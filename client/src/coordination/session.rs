@@ -56,7 +56,7 @@ impl Session {
         self.inner.keep_alive.remaining()
     }
 
-    /// Waits until the session is lost and returns the reason. By then, others may hold its locks.
+    /// Waits until the session is lost or about to expire, and returns the reason; see [`KeepAlive::lost`].
     pub async fn lost(&self) -> Error {
         self.inner.keep_alive.lost().await
     }
@@ -81,6 +81,10 @@ impl Session {
     pub(crate) fn downgrade(&self) -> impl Fn() -> Option<Self> + Send + 'static {
         let inner = Arc::downgrade(&self.inner);
         move || inner.upgrade().map(|inner| Self { inner })
+    }
+
+    pub(crate) fn keep_alive(&self) -> &KeepAlive {
+        &self.inner.keep_alive
     }
 
     pub(crate) fn keys(&self) -> &SessionKeys {

@@ -12,7 +12,7 @@ use crate::call::Route;
 use crate::client::RequestSettings;
 use crate::connection::endpoints::Target;
 use crate::keys::kv::stub;
-use crate::retry::RequestKind;
+use crate::retry::{self, RequestKind};
 use crate::{Client, Error, Get, rt};
 
 /// How long a fallback read waits for one member before it also queries the next.
@@ -70,6 +70,7 @@ impl Get<Client> {
     /// distinguish a member that hangs from one that waits for a leader.
     async fn read_any_member(&self, deadline: rt::Instant) -> Result<RangeResponse, Error> {
         let core = &self.client.core;
+        core.require_one_primary().await.map_err(|status| retry::into_error(RequestKind::Read, &status))?;
         let addresses = core.endpoints.addresses_by_preference(core.options.zone.as_deref());
         let stagger = rt::time_until(deadline).div_f64(addresses.len() as f64 + 1.0).min(FALLBACK_STAGGER_MAX);
         let mut reads = FuturesUnordered::new();

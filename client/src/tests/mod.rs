@@ -3,6 +3,7 @@
 mod cluster;
 mod faults;
 mod keys;
+mod leases;
 mod limits;
 mod reads;
 mod regions;

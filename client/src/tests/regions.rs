@@ -208,6 +208,84 @@ fn unrelated_cluster_is_not_taken_for_the_primary() {
     });
 }
 
+fn make_unrelated(cluster: &Cluster, cluster_id: u64) {
+    cluster.state().role = Role { cluster_id, origin: "other", ..Role::default() };
+}
+
+#[test]
+fn endpoints_of_unrelated_primaries_are_an_error() {
+    // With the same ID, with another one, and an etcd.
+    for (cluster_id, level) in [(1, Some(5)), (2, Some(5)), (2, None)] {
+        for_seeds(SEEDS, || async {
+            let regions = Regions::new();
+            make_unrelated(&regions.west, cluster_id);
+            regions.west.set_level(level);
+            regions.west.state().members.iter_mut().for_each(|member| member.latency = ms(80));
+            let client = || regions.client(&[1, 2]);
+            let errors = [
+                client().put("k", "v").await.expect_err("a write"),
+                client().get("k").serializable().await.expect_err("a read"),
+                client().get("k").or_stale().await.expect_err("a read of any member"),
+                client().watch("k").await.expect_err("a watch"),
+                client().lease_keep_alive_once(7).await.expect_err("a renewal"),
+            ];
+            for error in errors.map(|error| error.to_string()) {
+                assert!(["unrelated", " at 1/", " at 2/"].iter().all(|part| error.contains(part)), "{error}");
+            }
+            assert!(regions.east.take_arrivals().is_empty() && regions.west.take_arrivals().is_empty());
+        });
+    }
+}
+
+#[test]
+fn unrelated_primary_that_starts_later_gets_no_request() {
+    for_seeds(SEEDS, || async {
+        let regions = Regions::new();
+        make_unrelated(&regions.west, 2);
+        (0..3).for_each(|member| regions.west.set_link(member, Link::Down));
+        let client = regions.client(&[1, 2]);
+        client.put("k", "v").await.expect("written");
+        (0..3).for_each(|member| regions.west.set_link(member, Link::Up));
+        regions.east.state().leader = None;
+        rt::sleep(secs(1)).await;
+        let error = client.put("k", "v").await.expect_err("two primaries");
+        assert!(error.message().contains("unrelated") && regions.west.take_arrivals().is_empty(), "{error}");
+    });
+}
+
+#[test]
+fn client_goes_on_with_a_cluster_that_is_restored_at_the_same_endpoints() {
+    for link in [Link::Up, Link::Down, Link::Silent] {
+        for_seeds(SEEDS, || async {
+            let regions = Regions::new();
+            let client = regions.client(&[1]);
+            client.put("k", "v").await.expect("written");
+            make_unrelated(&regions.east, 3);
+            regions.east.set_link(2, link);
+            for _ in 0..20 {
+                client.put("k", "v").await.expect("written");
+                assert_eq!(cluster_of_read(&client).await, 3);
+                rt::sleep(ms(500)).await;
+            }
+        });
+    }
+}
+
+#[test]
+fn client_of_etcd_and_of_its_migration_follows_the_cutover() {
+    for_seeds(SEEDS, || async {
+        let regions = Regions::new();
+        regions.east.set_level(None);
+        regions.west.state().role.origin = "west";
+        let client = regions.client(&[1, 2]);
+        client.put("k", "v").await.expect("written");
+        regions.west.state().role.rejection = None;
+        rt::sleep(secs(6)).await;
+        client.put("k", "v").await.expect("written");
+        assert_eq!((cluster_of_read(&client).await, regions.west.executions()), (2, 1));
+    });
+}
+
 #[test]
 fn endpoint_sync_keeps_the_secondary_also_if_it_has_never_answered() {
     for link in [Link::Up, Link::Down] {

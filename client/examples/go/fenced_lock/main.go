@@ -32,6 +32,9 @@ func main() {
 	}
 }
 
+// The work must end within this time after its context.
+const shutdownTime = 2 * time.Second
+
 var errLockLost = errors.New("lock lost")
 
 func acquire(ctx context.Context, client *clientv3.Client) (*concurrency.Session, *concurrency.Mutex, error) {
@@ -41,6 +44,36 @@ func acquire(ctx context.Context, client *clientv3.Client) (*concurrency.Session
 	}
 	lock := concurrency.NewMutex(session, "locks/report")
 	return session, lock, lock.Lock(ctx)
+}
+
+// whileHeld returns a context that ends before the lease can expire, and when the lock's key is deleted.
+// session.Done() comes too late for that: another client may hold the lock by then.
+func whileHeld(ctx context.Context, session *concurrency.Session, lock *concurrency.Mutex) (context.Context, func()) {
+	client := session.Client()
+	held, stop := context.WithCancel(ctx)
+	renew := func(deadline time.Time) time.Time {
+		attempt, cancel := context.WithDeadline(held, deadline)
+		defer cancel()
+		sent := time.Now()
+		response, err := client.KeepAliveOnce(attempt, session.Lease())
+		if err != nil {
+			stop()
+			return sent
+		}
+		return sent.Add(time.Duration(response.TTL)*time.Second - shutdownTime)
+	}
+	safeUntil := renew(time.Now().Add(5 * time.Second))
+	go func() {
+		for held.Err() == nil {
+			time.Sleep(time.Until(safeUntil) / 3)
+			safeUntil = renew(safeUntil)
+		}
+	}()
+	go func() {
+		defer stop()
+		<-client.Watch(held, lock.Key(), clientv3.WithRev(lock.Header().Revision+1), clientv3.WithFilterPut())
+	}()
+	return held, stop
 }
 
 func fencedPut(ctx context.Context, client *clientv3.Client, lock *concurrency.Mutex, key, value string) error {
@@ -57,7 +90,10 @@ func run(ctx context.Context, client *clientv3.Client) error {
 	if err != nil {
 		return err
 	}
-	if err := fencedPut(ctx, client, first, "report", "by the first holder"); err != nil {
+	// All work under the lock uses this context, also requests to other systems.
+	held, stop := whileHeld(ctx, firstSession, first)
+	defer stop()
+	if err := fencedPut(held, client, first, "report", "by the first holder"); err != nil {
 		return err
 	}
 
@@ -65,6 +101,7 @@ func run(ctx context.Context, client *clientv3.Client) error {
 	if err := firstSession.Close(); err != nil {
 		return err
 	}
+	<-held.Done()
 	secondSession, second, err := acquire(ctx, client)
 	if err != nil {
 		return err

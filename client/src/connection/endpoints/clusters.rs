@@ -3,14 +3,15 @@
 //! Clusters with the same origin are *partners*: each may become the primary of the others. An endpoint is excluded if
 //! another one belongs to a partner of a higher rank: in a later epoch, or the primary of the same one. So the client
 //! stays with a primary that is down or demoted until its successor is promoted, and never returns to an earlier epoch.
-//! Unrelated clusters do not exclude each other, because the client cannot know which one is meant.
+//! Unrelated clusters do not exclude each other, because the client cannot know which one is meant: see `claims`. Only
+//! an etcd is excluded, once the client has seen the cut-over of a migration.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use holdfast_proto::v1::DescribeResponse;
 
-use super::{Endpoint, Endpoints, State, Target, random_index};
+use super::{Claim, Endpoint, Endpoints, State, Target, random_index};
 use crate::rt;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,6 +33,10 @@ pub(super) struct KnownCluster {
     epoch: (i64, u64),
     /// In that epoch.
     role: Role,
+    /// It was not a primary when it was described last.
+    is_following: bool,
+    /// An etcd whose keys have moved to another cluster.
+    is_migrated: bool,
 }
 
 impl KnownCluster {
@@ -40,7 +45,7 @@ impl KnownCluster {
         let epoch = (description.fork_revision, description.epoch);
         if description.origin != self.origin || epoch > self.epoch {
             let role = if description.is_secondary { Role::Secondary } else { Role::Primary };
-            *self = Self { term: self.term, origin: description.origin.clone(), epoch, role };
+            *self = Self { origin: description.origin.clone(), epoch, role, ..*self };
         } else if epoch == self.epoch && description.is_secondary {
             self.role = self.role.min(Role::FormerPrimary);
         }
@@ -78,6 +83,18 @@ impl State {
         self.clusters.get(&cluster_id?).filter(|cluster| !cluster.origin.is_empty())
     }
 
+    fn record_cutover(&mut self) {
+        let of_etcd = self.endpoints.iter().filter(|slot| slot.claim() == Claim::Etcd);
+        for cluster_id in of_etcd.filter_map(|slot| slot.cluster_id()) {
+            self.clusters.entry(cluster_id).or_default().is_migrated = true;
+        }
+    }
+
+    fn is_migrated(&self, slot: &Endpoint) -> bool {
+        let cluster = slot.cluster_id().and_then(|id| self.clusters.get(&id));
+        cluster.is_some_and(|cluster| cluster.is_migrated && cluster.origin.is_empty())
+    }
+
     /// Whether `slot` belongs to a partner of the cluster, or may. A cluster that has no origin has no partners.
     pub(super) fn may_be_partner(&self, slot: &Endpoint, cluster_id: u64) -> bool {
         let (own, other) = (self.described(Some(cluster_id)), slot.cluster_id());
@@ -103,7 +120,13 @@ impl Endpoints {
 
     /// Returns whether that is news. Behind a proxy, the cluster of an endpoint changes with a switch.
     pub(crate) fn record_cluster(&self, slot: &Endpoint, cluster_id: u64) -> bool {
-        let is_new = slot.health.lock().cluster_id.replace(cluster_id) != Some(cluster_id);
+        let mut health = slot.health.lock();
+        let earlier = health.cluster_id.replace(cluster_id);
+        let is_new = earlier != Some(cluster_id);
+        if is_new && earlier.is_some() {
+            health.claim = Claim::Unknown;
+        }
+        drop(health);
         if is_new {
             self.update_exclusions(&mut self.state.lock());
         }
@@ -113,7 +136,12 @@ impl Endpoints {
     pub(crate) fn record_role(&self, cluster_id: u64, description: &DescribeResponse) {
         if !description.origin.is_empty() {
             let mut state = self.state.lock();
-            state.clusters.entry(cluster_id).or_default().update(description);
+            let cluster = state.clusters.entry(cluster_id).or_default();
+            cluster.update(description);
+            let was_following = std::mem::replace(&mut cluster.is_following, description.is_secondary);
+            if was_following && !description.is_secondary {
+                state.record_cutover();
+            }
             self.update_exclusions(&mut state);
         }
     }
@@ -162,8 +190,10 @@ impl Endpoints {
     pub(super) fn update_exclusions(&self, state: &mut State) {
         let clusters: Vec<_> = state.endpoints.iter().map(|slot| state.described(slot.cluster_id())).collect();
         let mut has_changed = false;
+        let has_successor = clusters.iter().any(Option::is_some);
         for (slot, own) in state.endpoints.iter().zip(&clusters) {
-            let is_excluded = own.is_some_and(|own| clusters.iter().flatten().any(|other| other.outranks(own)));
+            let is_outranked = own.is_some_and(|own| clusters.iter().flatten().any(|other| other.outranks(own)));
+            let is_excluded = is_outranked || has_successor && state.is_migrated(slot);
             if slot.is_excluded.swap(is_excluded, Ordering::AcqRel) != is_excluded {
                 has_changed = true;
                 // Its breaker may have opened for rejections as a secondary.

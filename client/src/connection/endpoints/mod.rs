@@ -17,6 +17,7 @@
 //!
 //! With the endpoints of a primary and its secondaries, only `Target::At` reaches those that `clusters` excludes.
 
+mod claims;
 mod clusters;
 
 use std::collections::BTreeMap;
@@ -28,6 +29,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::Status;
 
+pub(crate) use self::claims::Claim;
 use self::clusters::KnownCluster;
 pub(crate) use self::clusters::TermChange;
 use crate::connection::breaker::{BreakerState, CircuitBreaker};
@@ -79,6 +81,7 @@ struct Health {
     /// The member at this endpoint, once it has answered.
     member_id: Option<u64>,
     cluster_id: Option<u64>,
+    claim: Claim,
     /// `Describe` has ended once, perhaps with an error.
     is_probed: bool,
     zone: Option<String>,

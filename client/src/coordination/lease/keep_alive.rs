@@ -2,8 +2,13 @@
 //!
 //! One task per lease renews it at a third of the TTL, so two renewals may fail before the lease is at risk. Renewals
 //! are idempotent: after a failure, the next endpoint is tried.
+//!
+//! A lease is certain for its TTL, counted from when the last acknowledged renewal was sent. A client that is cut off
+//! knows that moment without the cluster, and reports the loss just before it. A reported loss is final, and ends the
+//! renewals. Until then they go on: the lease may outlive an outage, and a holder that has no report still works.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
@@ -14,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use crate::client_core::ClientCore;
+use crate::connection::conflict::is_conflict;
 use crate::connection::endpoints::{Connection, Endpoint, Target};
 use crate::retry::{self, Backoff, FailureKind, RequestKind};
 use crate::{Error, Priority, rt};
@@ -22,6 +28,10 @@ use crate::{Error, Priority, rt};
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// Shortest interval between two renewals, whatever the TTL.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(200);
+/// The loss is reported this long before the lease can expire, because a timer fires late.
+const TIMER_MARGIN: Duration = Duration::from_millis(200);
+/// And earlier by this part of the TTL, because the leader's clock may run faster.
+const CLOCK_MARGIN_DIVISOR: u32 = 100;
 
 /// Keeps one lease alive as long as this handle exists.
 #[derive(Debug)]
@@ -35,6 +45,7 @@ pub struct KeepAlive {
 
 #[derive(Debug)]
 struct Shared {
+    id: i64,
     state: Mutex<State>,
     changed: Notify,
 }
@@ -43,22 +54,67 @@ struct Shared {
 struct State {
     renewals: u64,
     last: LeaseKeepAliveResponse,
-    /// Counted from when the last successful renewal was sent, so it never exceeds the server's expiry time.
+    /// From [`certain_until`].
     valid_until: rt::Instant,
     end: Option<Error>,
 }
 
+/// The leases that one client keeps alive, so that their holders learn of a revocation before it is sent.
+#[derive(Debug, Default)]
+pub(crate) struct KeptLeases {
+    by_id: Mutex<BTreeMap<i64, Vec<Weak<Shared>>>>,
+    #[cfg(madsim)]
+    counts_from_response: std::sync::atomic::AtomicBool,
+}
+
+impl KeptLeases {
+    fn add(&self, shared: &Arc<Shared>) {
+        self.by_id.lock().entry(shared.id).or_default().push(Arc::downgrade(shared));
+    }
+
+    fn remove(&self, shared: &Arc<Shared>) {
+        let mut by_id = self.by_id.lock();
+        let Some(keepers) = by_id.get_mut(&shared.id) else { return };
+        keepers.retain(|keeper| keeper.as_ptr() != Arc::as_ptr(shared));
+        if keepers.is_empty() {
+            by_id.remove(&shared.id);
+        }
+    }
+
+    pub(super) fn end(&self, id: i64) {
+        let keepers = self.by_id.lock().remove(&id).unwrap_or_default();
+        keepers.iter().filter_map(Weak::upgrade).for_each(|keeper| keeper.end(Error::LeaseGone { id }));
+    }
+}
+
+#[cfg(madsim)]
+impl crate::Client {
+    /// Plants a bug for tests: the TTL of a lease counts from the response to its renewal.
+    pub fn count_leases_from_response(&self) {
+        self.core.kept_leases.counts_from_response.store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+}
+
+/// A renewal that the cluster has acknowledged.
+pub(super) struct Renewal {
+    sent: rt::Instant,
+    pub(super) answer: LeaseKeepAliveResponse,
+}
+
+/// The server counts the TTL from when it gets the renewal, which is later than `sent`.
+fn certain_until(sent: rt::Instant, ttl_s: i64) -> rt::Instant {
+    let ttl = seconds(ttl_s);
+    sent + ttl.saturating_sub(TIMER_MARGIN + ttl / CLOCK_MARGIN_DIVISOR)
+}
+
 impl KeepAlive {
     pub(super) async fn begin(core: Arc<ClientCore>, id: i64, deadline: rt::Instant) -> Result<Self, Error> {
-        let sent = rt::Instant::now();
-        let last = renew_once(&core, id, deadline).await?;
-        let valid_until = sent + seconds(last.ttl);
-        let shared = Arc::new(Shared {
-            state: Mutex::new(State { renewals: 1, last, valid_until, end: None }),
-            changed: Notify::new(),
-        });
+        let Renewal { sent, answer } = renew_once(&core, id, deadline).await?;
+        let state = State { renewals: 1, valid_until: certain_until(sent, answer.ttl), last: answer, end: None };
+        let shared = Arc::new(Shared { id, state: Mutex::new(state), changed: Notify::new() });
+        core.kept_leases.add(&shared);
         let keeper = KeepAliveTask { core, id, shared: Arc::clone(&shared), backoff: Backoff::new(BACKOFF_MAX) };
-        Ok(Self { id, shared, renewals_returned: 0, _task: rt::spawn(keeper.run()) })
+        Ok(Self { id, shared, renewals_returned: 0, _task: rt::spawn(keeper.run(sent)) })
     }
 
     /// The lease ID.
@@ -82,23 +138,67 @@ impl KeepAlive {
     /// one.
     ///
     /// # Errors
-    /// [`Error::LeaseGone`] when the server reports that the lease does not exist.
+    /// Those of [`lost`](Self::lost).
     pub async fn renewed(&mut self) -> Result<LeaseKeepAliveResponse, Error> {
         let reported = self.renewals_returned;
-        let state = self.shared.wait(|state| state.end.is_some() || state.renewals > reported).await;
-        match state.end {
-            Some(end) => Err(end),
-            None => {
-                self.renewals_returned = state.renewals;
-                Ok(state.last)
-            }
+        let state = tokio::select! {
+            biased;
+            why = self.lost() => return Err(why),
+            state = self.shared.wait(|state| state.renewals > reported) => state,
+        };
+        self.renewals_returned = state.renewals;
+        Ok(state.last)
+    }
+
+    /// Waits until the lease is lost or about to expire, and returns the reason. The lease is not renewed afterwards.
+    ///
+    /// - [`Error::LeaseNotRenewed`]: no renewal was acknowledged in time. This needs no answer of the cluster, and
+    ///   comes a little before the lease can expire, when [`remaining`](Self::remaining) reaches zero.
+    /// - [`Error::LeaseGone`]: it was revoked or has expired. The next renewal shows a revocation by another client.
+    /// - [`Error::Rejected`]: a renewal was rejected, for example for lack of a permission.
+    pub async fn lost(&self) -> Error {
+        loop {
+            let changed = self.shared.changed.notified();
+            let valid_until = match self.shared.end_if_expired() {
+                Ok(valid_until) => valid_until,
+                Err(why) => return why,
+            };
+            let _changed_or_due = rt::timeout_at(valid_until, changed).await;
         }
     }
 
-    /// Waits until the lease is lost and returns the reason. Never returns while the lease can be renewed.
-    pub async fn lost(&self) -> Error {
+    /// Like [`lost`](Self::lost), but waits through an outage of any length. For callers that hold nothing.
+    pub(crate) async fn ended(&self) -> Error {
         let state = self.shared.wait(|state| state.end.is_some()).await;
         state.end.unwrap_or(Error::LeaseGone { id: self.id })
+    }
+
+    /// Whether the last renewal still counts, even if the lease is being revoked.
+    pub(crate) fn is_within_ttl(&self) -> bool {
+        rt::Instant::now() < self.shared.state.lock().valid_until
+    }
+
+    pub(crate) fn renewal_interval(&self) -> Duration {
+        self.shared.state.lock().renewal_interval()
+    }
+
+    /// Whether a recent renewal leaves the time to begin some work.
+    pub(crate) fn is_fresh(&self) -> bool {
+        self.shared.state.lock().is_fresh()
+    }
+
+    pub(crate) async fn wait_until_fresh(&self) {
+        self.shared.wait(State::is_fresh).await;
+    }
+}
+
+impl State {
+    fn renewal_interval(&self) -> Duration {
+        (seconds(self.last.ttl) / 3).max(RENEWAL_INTERVAL_MIN)
+    }
+
+    fn is_fresh(&self) -> bool {
+        self.end.is_none() && rt::time_until(self.valid_until) >= self.renewal_interval()
     }
 }
 
@@ -120,6 +220,21 @@ impl Shared {
         change(&mut self.state.lock());
         self.changed.notify_waiters();
     }
+
+    /// The first reason stays.
+    fn end(&self, why: Error) {
+        self.update(|state| state.end = state.end.take().or(Some(why)));
+    }
+
+    /// Returns until when the lease is certain, or why it has ended.
+    fn end_if_expired(&self) -> Result<rt::Instant, Error> {
+        let mut state = self.state.lock();
+        if state.end.is_none() && state.valid_until <= rt::Instant::now() {
+            state.end = Some(Error::LeaseNotRenewed { id: self.id });
+            self.changed.notify_waiters();
+        }
+        state.end.clone().map_or(Ok(state.valid_until), Err)
+    }
 }
 
 struct KeepAliveTask {
@@ -129,26 +244,31 @@ struct KeepAliveTask {
     backoff: Backoff,
 }
 
+impl Drop for KeepAliveTask {
+    fn drop(&mut self) {
+        self.core.kept_leases.remove(&self.shared);
+    }
+}
+
 impl KeepAliveTask {
-    async fn run(mut self) {
+    async fn run(mut self, first_sent: rt::Instant) {
         let mut session: Option<Session> = None;
-        let mut pause = self.renewal_interval();
+        let mut pause = self.renewal_interval().saturating_sub(first_sent.elapsed());
         loop {
             rt::sleep(pause).await;
+            if self.shared.state.lock().end.is_some() {
+                return;
+            }
             let sent = rt::Instant::now();
             match renew(&self.core, &mut session, self.id, self.attempt_timeout()).await {
                 Ok(answer) if answer.ttl > 0 => {
-                    self.shared.update(|state| {
-                        state.renewals += 1;
-                        state.valid_until = sent + seconds(answer.ttl);
-                        state.last = answer;
-                    });
+                    self.record(Renewal { sent, answer });
                     self.backoff.reset();
                     pause = self.renewal_interval().saturating_sub(sent.elapsed());
                 }
-                Ok(_) => return self.end(Error::LeaseGone { id: self.id }),
+                Ok(_) => return self.shared.end(Error::LeaseGone { id: self.id }),
                 Err(status) if retry::classify(&status) == FailureKind::Rejected => {
-                    return self.end(retry::into_error(RequestKind::Read, &status));
+                    return self.shared.end(retry::into_error(RequestKind::Read, &status));
                 }
                 Err(status) => {
                     tracing::debug!(lease = self.id, %status, "lease keepalive failed, retrying");
@@ -158,12 +278,21 @@ impl KeepAliveTask {
         }
     }
 
-    fn end(&self, why: Error) {
-        self.shared.update(|state| state.end = Some(why));
+    fn record(&self, Renewal { sent, answer }: Renewal) {
+        #[cfg(madsim)]
+        let sent = match self.core.kept_leases.counts_from_response.load(std::sync::atomic::Ordering::Relaxed) {
+            true => rt::Instant::now(),
+            false => sent,
+        };
+        self.shared.update(|state| {
+            state.renewals += 1;
+            state.valid_until = certain_until(sent, answer.ttl);
+            state.last = answer;
+        });
     }
 
     fn renewal_interval(&self) -> Duration {
-        (seconds(self.shared.state.lock().last.ttl) / 3).max(RENEWAL_INTERVAL_MIN)
+        self.shared.state.lock().renewal_interval()
     }
 
     /// Timeout of one attempt: an endpoint that exceeds it is replaced by another.
@@ -173,24 +302,22 @@ impl KeepAliveTask {
 }
 
 /// Renews before `deadline`, on as many endpoints as needed.
-pub(super) async fn renew_once(
-    core: &Arc<ClientCore>,
-    id: i64,
-    deadline: rt::Instant,
-) -> Result<LeaseKeepAliveResponse, Error> {
+pub(super) async fn renew_once(core: &Arc<ClientCore>, id: i64, deadline: rt::Instant) -> Result<Renewal, Error> {
     core.learn_roles(deadline).await;
     let mut backoff = Backoff::new(BACKOFF_MAX);
     let mut session = None;
     loop {
         let left = deadline.saturating_duration_since(rt::Instant::now());
         let timeout = core.options.read_attempt_timeout.min(left);
+        let sent = rt::Instant::now();
         let status = match renew(core, &mut session, id, timeout).await {
-            Ok(answer) if answer.ttl > 0 => return Ok(answer),
+            Ok(answer) if answer.ttl > 0 => return Ok(Renewal { sent, answer }),
             Ok(_) => return Err(Error::LeaseGone { id }),
             Err(status) => status,
         };
         let pause = backoff.step().max(retry::retry_after(&status));
-        if retry::classify(&status) == FailureKind::Rejected || rt::Instant::now() + pause >= deadline {
+        let is_final = retry::classify(&status) == FailureKind::Rejected || is_conflict(&status);
+        if is_final || rt::Instant::now() + pause >= deadline {
             return Err(retry::into_error(RequestKind::Read, &status));
         }
         rt::sleep(pause).await;

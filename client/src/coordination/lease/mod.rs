@@ -11,6 +11,7 @@ use holdfast_proto::etcdserverpb::{
 };
 
 pub use keep_alive::KeepAlive;
+pub(crate) use keep_alive::KeptLeases;
 
 use crate::call::Route;
 use crate::keys::kv::bytes;
@@ -44,11 +45,13 @@ impl Client {
         self.keyed_write(LeaseGrantRequest { ttl: ttl_s, id }, send).await
     }
 
-    /// Revokes a lease and deletes its keys.
+    /// Revokes a lease and deletes its keys. If this client keeps the lease alive, that ends first, even if the request
+    /// then fails.
     ///
     /// # Errors
     /// Rejected if the lease does not exist.
     pub async fn lease_revoke(&self, id: i64) -> Result<LeaseRevokeResponse, Error> {
+        self.core.kept_leases.end(id);
         let send = |channel, request| async move { LeaseClient::new(channel).lease_revoke(request).await };
         self.keyed_write(LeaseRevokeRequest { id }, send).await
     }
@@ -80,10 +83,10 @@ impl Client {
     /// # Errors
     /// [`Error::LeaseGone`] if the lease does not exist.
     pub async fn lease_keep_alive_once(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
-        keep_alive::renew_once(&self.core, id, self.request_deadline()).await
+        Ok(keep_alive::renew_once(&self.core, id, self.request_deadline()).await?.answer)
     }
 
-    /// Renews a lease now and then at every third of its TTL, until the handle is dropped or the lease is gone.
+    /// Renews a lease now and then at every third of its TTL, until the handle is dropped or the lease is lost.
     /// Dropping the handle does not revoke the lease.
     ///
     /// # Errors

@@ -33,6 +33,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use crate::client_core::ClientCore;
+use crate::connection::conflict::is_conflict;
 use crate::connection::endpoints::{Connection, Endpoint, Target};
 use crate::keys::kv::bytes;
 use crate::keys::range::range_setters;
@@ -224,6 +225,9 @@ impl Driver {
         let created = rt::timeout_at(deadline, async {
             while !self.session.as_ref().is_some_and(|session| session.created) && self.end.is_none() {
                 if let Err(status) = self.advance().await {
+                    if is_conflict(&status) {
+                        self.end = Some(retry::into_error(RequestKind::Read, &status));
+                    }
                     last = status;
                 }
             }
