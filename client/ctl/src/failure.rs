@@ -1,4 +1,4 @@
-//! Error messages, hints and exit codes. The codes are etcdctl's, plus two each of `topology` and `scrub`.
+//! Error messages, hints and exit codes. The codes are etcdctl's, plus those of checks and of a lost lock.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -7,6 +7,8 @@ use holdfast_client::proto::status_text::{
     CLUSTER_REPLACED, START_JOINS, START_NEEDS_CLUSTER, START_NEEDS_REPAIR, START_NEEDS_SPACE, START_REPLACES_MEMBER,
 };
 use holdfast_client::{Code, Error};
+
+use crate::text::printable;
 
 /// The request failed.
 const ERROR: u8 = 1;
@@ -29,6 +31,8 @@ const UNAVAILABLE: u8 = 11;
 const MEMBERS_DIFFER: u8 = 10;
 /// `scrub`: no difference was found, but a member was not compared.
 const NOT_COMPARED: u8 = 11;
+/// A lock, a leadership or a lease was lost. Few programs use this code, so it differs from that of a locked command.
+const LOST: u8 = 113;
 /// Invalid command line.
 const BAD_ARGS: u8 = 128;
 /// Standard output was closed. The code is what a shell reports for a process killed by SIGPIPE.
@@ -124,6 +128,14 @@ impl Failure {
         Self::new(NOT_COMPARED, "")
     }
 
+    pub(crate) fn lost(message: impl Into<String>) -> Self {
+        Self::new(LOST, message)
+    }
+
+    pub(crate) fn is_loss(&self) -> bool {
+        self.code == LOST
+    }
+
     /// A command run by `lock` failed; its exit code is passed on.
     pub(crate) fn of_command(status: std::process::ExitStatus) -> Self {
         let code = status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(ERROR);
@@ -151,9 +163,10 @@ impl Failure {
     }
 }
 
-/// Prints a line to standard error. Write errors are ignored: stderr may be closed, or its disk full.
-pub(crate) fn warn(line: &str) {
-    let _unheard = writeln!(std::io::stderr(), "{line}");
+/// Prints lines to standard error. Write errors are ignored: stderr may be closed, or its disk full.
+pub(crate) fn warn(text: &str) {
+    let lines: Vec<_> = text.split('\n').map(printable).collect();
+    let _unheard = writeln!(std::io::stderr(), "{}", lines.join("\n"));
 }
 
 impl From<Error> for Failure {
@@ -162,10 +175,11 @@ impl From<Error> for Failure {
             Error::Unavailable { .. } | Error::Interrupted { .. } => BAD_CONNECTION,
             Error::WatchCanceled { .. } | Error::Compacted { .. } => INTERRUPTED,
             Error::InvalidArgument(_) => BAD_ARGS,
+            Error::LeaseNotRenewed { .. } => LOST,
             Error::Write(_) | Error::Snapshot(_) => IO,
             _ => ERROR,
         };
-        Self { code, message: error.to_string(), error: Some(error) }
+        Self { code, message: printable(&error.to_string()), error: Some(error) }
     }
 }
 

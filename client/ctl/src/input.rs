@@ -1,6 +1,8 @@
 //! Interactive input.
 
-use std::io::{self, BufRead, IsTerminal, Write};
+use std::fs::File;
+use std::io::{self, IsTerminal, Read as _, Write};
+use std::os::fd::AsFd as _;
 use std::process::{Command, Stdio};
 
 use crate::failure::warn;
@@ -8,27 +10,33 @@ use crate::failure::warn;
 /// Reads one line of standard input, without its line break. At a terminal, shows a prompt first and turns the echo
 /// off.
 pub(crate) fn password(question: &str) -> io::Result<String> {
-    let mut line = String::new();
     if !io::stdin().is_terminal() {
-        io::stdin().lock().read_line(&mut line)?;
-    } else {
-        write!(io::stderr(), "{question}")?;
-        let _quiet = EchoDisabled::begin();
-        io::stdin().lock().read_line(&mut line)?;
-        // The line break was not echoed either.
-        warn("");
+        return read_line();
     }
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+    write!(io::stderr(), "{question}")?;
+    let _quiet = EchoDisabled::begin();
+    // The line break was not echoed either.
+    read_line().inspect(|_| warn(""))
+}
+
+/// Without a buffer, because the rest of the input may belong to the command of `lock`.
+fn read_line() -> io::Result<String> {
+    let mut input = File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let (mut line, mut byte) = (Vec::new(), [0]);
+    while input.read(&mut byte)? == 1 && byte != *b"\n" {
+        line.extend(byte);
+    }
+    let line = String::from_utf8(line).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    Ok(line.trim_end_matches('\r').to_owned())
 }
 
 /// Shows `question`, and returns whether the next line of standard input is `yes`.
 pub(crate) fn confirm(question: &str) -> bool {
-    let mut line = String::new();
-    let answered = write!(io::stderr(), "{question}").and_then(|()| io::stdin().lock().read_line(&mut line));
+    let answer = write!(io::stderr(), "{question}").and_then(|()| read_line());
     if !io::stdin().is_terminal() {
         warn("");
     }
-    answered.is_ok() && line.trim() == "yes"
+    answer.is_ok_and(|line| line.trim() == "yes")
 }
 
 /// Turns the terminal's echo off until dropped. If that fails, the input is visible.

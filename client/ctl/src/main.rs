@@ -9,6 +9,7 @@
 //! input         passwords from the terminal
 //! interruption  signals that end a command
 //! failure       error messages and exit codes
+//! text          escapes stored text
 //! ```
 //!
 //! A module imports only those below it, except that `completion` and `man` read the definition in `cli`.
@@ -21,16 +22,22 @@ mod input;
 mod interruption;
 mod output;
 mod session;
+mod text;
 
 use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
 
 use crate::cli::{Cli, help};
+use crate::commands::coordination::lock::watchdog;
 use crate::failure::{Advice, Failure};
 use crate::session::Session;
 
 fn main() -> ExitCode {
+    if std::env::args_os().skip(1).eq([watchdog::ARGUMENT]) {
+        watchdog::run();
+        return ExitCode::SUCCESS;
+    }
     let cli = match help::command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => return failure::usage(&error),

@@ -13,6 +13,7 @@ Exit codes:
   5       The server ended the watch
   6       A file could not be read or written
   10, 11  A check such as `status` or `backup status` found a problem; a severe one
+  113     A lock or a leadership was lost, or a lease was not renewed in time
   128     Invalid arguments";
 
 /// The groups in the order of the help text, with at least one example for each command.
@@ -27,6 +28,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
             "get app/mode --at 2h",
             "get --prefix app/ --keys-only",
             "del --prefix tmp/",
+            "del --all",
             "txn --interactive",
             "watch --prefix app/",
         ],

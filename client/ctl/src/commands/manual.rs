@@ -11,7 +11,7 @@ use crate::output;
 pub(crate) fn completion(shell: Shell) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut help::command(), "holdfastctl", &mut script);
-    output::line(&String::from_utf8_lossy(&script))
+    output::write(&script)
 }
 
 pub(crate) fn man(dir: &Path) -> Result<(), Failure> {

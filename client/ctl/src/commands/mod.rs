@@ -179,11 +179,29 @@ impl Command {
                 | Self::Migrate(_)
         )
     }
+
+    /// Whether it sends no request, addresses each endpoint by itself, or reports unrelated clusters in its output.
+    fn accepts_unrelated_clusters(&self) -> bool {
+        matches!(
+            self,
+            Self::Status(_)
+                | Self::Endpoint(_)
+                | Self::Defrag(_)
+                | Self::Init(_)
+                | Self::Kubernetes(_)
+                | Self::Outbox(_)
+                | Self::Completion { .. }
+                | Self::Man { .. }
+                | Self::Version
+        )
+    }
 }
 
 pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), Failure> {
     if command.needs_one_cluster() {
         require_one_cluster(&session.client).await?;
+    } else if !command.accepts_unrelated_clusters() {
+        session.client.check_endpoints().await?;
     }
     match command {
         Command::Put(args) => put::put(session, args).await,
@@ -232,6 +250,6 @@ pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), F
         Command::Replication(command) => replication::replication(session, command).await,
         Command::Migrate(command) => migrate::migrate(session, command).await,
         Command::MoveLeader(args) => move_leader::move_leader(session, args).await,
-        Command::Version => output::line(&format!("holdfastctl {VERSION}")),
+        Command::Version => output::write(format!("holdfastctl {VERSION}\n").as_bytes()),
     }
 }

@@ -7,18 +7,68 @@ use clap::Args;
 
 use crate::failure::Failure;
 
-/// The keys of a read or a deletion.
+/// The keys of a read, a deletion or a permission.
 #[derive(Debug, Args)]
 pub(crate) struct RangeArgs {
-    pub(crate) key: OsString,
+    #[arg(required_unless_present = "all")]
+    key: Option<OsString>,
     /// End of the range, exclusive
-    pub(crate) range_end: Option<OsString>,
+    range_end: Option<OsString>,
     /// All keys with the key as prefix
     #[arg(long)]
-    pub(crate) prefix: bool,
+    prefix: bool,
     /// All keys from the key on
     #[arg(long)]
-    pub(crate) from_key: bool,
+    from_key: bool,
+    /// All keys
+    #[arg(long, conflicts_with_all = ["key", "prefix", "from_key"])]
+    all: bool,
+}
+
+/// What [`RangeArgs`] select.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum KeySelection {
+    Key(Vec<u8>),
+    Range(Vec<u8>, Vec<u8>),
+    /// An empty one is all keys.
+    Prefix(Vec<u8>),
+    From(Vec<u8>),
+}
+
+impl RangeArgs {
+    /// An empty key is the first key, as in etcdctl.
+    pub(crate) fn select(self) -> Result<KeySelection, Failure> {
+        if self.prefix && self.from_key {
+            return Err(Failure::args("`--prefix` and `--from-key` cannot be set at the same time, choose one"));
+        }
+        let key = self.key.map(bytes).unwrap_or_default();
+        match self.range_end {
+            Some(_) if self.prefix || self.from_key => Err(Failure::args(
+                "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",
+            )),
+            Some(end) => Ok(KeySelection::Range(key, bytes(end))),
+            None if self.prefix || self.all => Ok(KeySelection::Prefix(key)),
+            None if self.from_key => Ok(KeySelection::From(key)),
+            None => Ok(KeySelection::Key(key)),
+        }
+    }
+
+    /// For a command that deletes or grants: an empty argument is probably an unset variable of a script.
+    pub(crate) fn select_explicitly(self) -> Result<KeySelection, Failure> {
+        if self.key.iter().chain(&self.range_end).any(|argument| argument.is_empty()) {
+            return Err(Failure::args("key is empty; give a key, or use --all for all keys"));
+        }
+        self.select()
+    }
+}
+
+/// The prefix of a command that changes keys, from its flags `--prefix` and `--all`. Empty only with `--all`.
+pub(crate) fn explicit_prefix(prefix: Option<OsString>, is_all: bool) -> Result<Vec<u8>, Failure> {
+    let prefix = prefix.map(bytes).unwrap_or_default();
+    if prefix.is_empty() && !is_all {
+        return Err(Failure::args("prefix missing or empty; use --prefix PREFIX, or --all for all keys"));
+    }
+    Ok(prefix)
 }
 
 /// Whether a read needs a quorum.
@@ -33,17 +83,6 @@ impl ConsistencyArgs {
     pub(crate) fn is_serializable(&self) -> bool {
         self.consistency == "s"
     }
-}
-
-pub(crate) fn check_range(range: &RangeArgs) -> Result<(), Failure> {
-    if range.prefix && range.from_key {
-        return Err(Failure::args("`--prefix` and `--from-key` cannot be set at the same time, choose one"));
-    }
-    if (range.prefix || range.from_key) && range.range_end.is_some() {
-        let message = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set";
-        return Err(Failure::args(message));
-    }
-    Ok(())
 }
 
 /// The bytes of an argument.

@@ -8,6 +8,9 @@
 //!
 //! A response implements [`Simple`], [`ToJson`] and [`Tabular`], in the module of the command that prints it. Only
 //! what several commands print is here. Scripts parse the simple and JSON formats, so they must stay stable.
+//!
+//! Names, reasons and other stored text come from other users. Tables, [`lines`] and [`line`] therefore escape what a
+//! terminal would interpret. Only the keys and values of etcdctl's simple format are written as they are.
 
 pub(crate) mod age;
 pub(crate) mod author;
@@ -25,6 +28,7 @@ use holdfast_client::proto::v1::{MemberRole, TopologyMember};
 pub(crate) use self::json::{Json, Object, ToJson, to_json};
 pub(crate) use self::table::{Table, Tabular};
 use crate::failure::Failure;
+use crate::text::printable;
 
 /// A response as lines of text: byte for byte those of etcdctl, if it has the command.
 pub(crate) trait Simple {
@@ -106,8 +110,9 @@ pub(crate) fn counted(count: impl Into<u64>, noun: &str) -> String {
     }
 }
 
+/// Each item stays one line, whatever it contains.
 pub(crate) fn lines(lines: impl Iterator<Item = String>) -> Vec<u8> {
-    lines.flat_map(|line| (line + "\n").into_bytes()).collect()
+    lines.flat_map(|line| (printable(&line) + "\n").into_bytes()).collect()
 }
 
 fn no_table() -> Failure {
@@ -116,7 +121,7 @@ fn no_table() -> Failure {
 
 /// Prints a line that is the same in every format.
 pub(crate) fn line(text: &str) -> Result<(), Failure> {
-    write(format!("{text}\n").as_bytes())
+    write(&lines(std::iter::once(text.to_owned())))
 }
 
 pub(crate) fn write(text: &[u8]) -> Result<(), Failure> {

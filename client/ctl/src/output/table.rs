@@ -1,6 +1,7 @@
 //! Tables in etcdctl's layout: centred headings, right-aligned cells.
 
 use crate::output::ByteStyle;
+use crate::text::printable;
 
 /// A response as tables. It has none if etcdctl has none, and one row would add nothing to the simple output.
 pub(crate) trait Tabular {
@@ -17,7 +18,8 @@ pub(crate) struct Table {
 
 impl Table {
     pub(crate) fn new(head: &[&'static str], rows: impl IntoIterator<Item = Vec<String>>) -> Self {
-        Self { head: head.to_vec(), rows: rows.into_iter().collect() }
+        let cells = |row: Vec<String>| row.iter().map(|cell| printable(cell).replace('\t', "\\t")).collect();
+        Self { head: head.to_vec(), rows: rows.into_iter().map(cells).collect() }
     }
 
     fn widths(&self) -> Vec<usize> {

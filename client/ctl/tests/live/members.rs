@@ -95,3 +95,18 @@ async fn members_are_changed_by_name_through_a_follower() {
     expect(follower, &update, 0, &format!("{:x} updated", old.id));
     expect(follower, &format!("member remove m{leader}"), 0, &format!("{:x} removed", old.id));
 }
+
+#[tokio::test]
+async fn endpoints_of_unrelated_clusters_are_an_error() {
+    let (Some(one), Some(other)) = (Cluster::start_holdfast(1).await, Cluster::start_holdfast(1).await) else { return };
+    for cluster in [&one, &other] {
+        // A new cluster describes itself once it has applied its first entries.
+        cluster.client(Options::default()).put("k", "v").await.expect("written");
+    }
+    let endpoints = [one.endpoints(), other.endpoints()].concat();
+    for words in ["put k v", "get k", "lock k true", "topology"] {
+        let output = holdfastctl(&endpoints.join(","), words).output().expect("runs");
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(error.contains("unrelated") && endpoints.iter().all(|it| error.contains(it)), "{words}: {output:?}");
+    }
+}

@@ -1,9 +1,33 @@
-//! Limits and switches can be listed during an incident. commands.txt has the other commands.
+//! Limits and switches can be listed during an incident, whatever text they have.
+//! commands.txt has the other commands.
 
-use holdfast_client::{Client, Options, Switch};
+use holdfast_client::{Access, Client, Limit, Options, PermittedKeys, Switch, Tenant};
 
 use crate::cluster::Cluster;
 use crate::command::command;
+
+#[tokio::test]
+async fn stored_text_stays_text() {
+    const TEXT: &str = "a\x1b[2J\nforged";
+    let Some(cluster) = Cluster::start_holdfast(1).await else { return };
+    let client = cluster.client(Options::default());
+    client.switch_off(Switch::LargeRanges, TEXT, TEXT).await.expect("off");
+    client.set_limit(Tenant::User(TEXT.into()), Limit { requests_per_s: 1, ..Limit::default() }).await.expect("set");
+    client.role_add(TEXT).await.expect("a role");
+    client.role_add("r").await.expect("a role");
+    client.role_grant_permission("r", Access::Read, PermittedKeys::key(TEXT)).await.expect("a permission");
+    client.lease_grant_with_id(7, 600).await.expect("a lease");
+    client.put(TEXT, "").lease(7).await.expect("a key");
+    let lists =
+        ["switch list", "switch list -w table", "limits list", "limits list -w table", "role list", "role get r"];
+    for words in lists.into_iter().chain(["lease timetolive 7 --keys", "status", "events"]) {
+        let mut ctl = command(env!("CARGO_BIN_EXE_holdfastctl").as_ref());
+        let output = ctl.args(["--endpoints", &cluster.endpoints()[0]]).args(words.split(' ')).output().expect("runs");
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(!text.contains('\x1b') && !text.contains("\nforged"), "{words}: {text}");
+        assert!(text.contains("forged") || words == "status", "{words}: {output:?}");
+    }
+}
 
 #[tokio::test]
 async fn switches_are_listed_without_quorum() {

@@ -8,5 +8,6 @@ mod ctl;
 mod election;
 mod guards;
 mod lock;
+mod loss;
 mod permissions;
 mod stubs;

@@ -15,6 +15,7 @@ use crate::failure::Failure;
 use crate::flags::values::{ConsistencyArgs, lease_id};
 use crate::output::{self, ByteStyle, Json, Object, Simple, Table, Tabular, to_json};
 use crate::session::Session;
+use crate::text::printable;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaseCommand {
@@ -117,7 +118,8 @@ impl Simple for TimeToLive {
         let mut out = format!("lease {:016x} granted with TTL({granted}s), remaining({left}s)", lease.id).into_bytes();
         if self.keys == AttachedKeys::List {
             let keys: Vec<Vec<u8>> = lease.keys.iter().map(|key| bytes.show(key)).collect();
-            out.extend([b", attached keys([".as_slice(), &keys.join(&b' '), b"])"].concat());
+            let keys = printable(&String::from_utf8_lossy(&keys.join(&b' ')));
+            out.extend(format!(", attached keys([{keys}])").into_bytes());
         }
         out.push(b'\n');
         out

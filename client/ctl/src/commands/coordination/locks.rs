@@ -90,13 +90,14 @@ impl Locks {
     }
 }
 
-fn foreign_holder_note(lock: &LockQueue, style: ByteStyle) -> Option<String> {
+fn foreign_holder_note(lock: &LockQueue, style: ByteStyle) -> Option<[String; 3]> {
     let key = style.escaped(&lock.holder.as_ref().filter(|_| lock.is_holder_foreign)?.key);
     let name = style.escaped(&lock.name);
-    Some(format!(
-        "\n{name} has no holder: it is blocked by {key}, which is not one of its keys.\n\
-         Its clients wait for every older key below {name}/. See docs/runbooks/stuck-lock.md."
-    ))
+    Some([
+        String::new(),
+        format!("{name} has no holder: it is blocked by {key}, which is not one of its keys."),
+        format!("Its clients wait for every older key below {name}/. See docs/runbooks/stuck-lock.md."),
+    ])
 }
 
 impl Simple for Locks {
@@ -104,7 +105,7 @@ impl Simple for Locks {
         if self.answer.locks.is_empty() {
             return b"No locks or elections. `lease list` shows other keys that have a lease.\n".to_vec();
         }
-        let notes = self.answer.locks.iter().filter_map(|lock| foreign_holder_note(lock, style));
+        let notes = self.answer.locks.iter().filter_map(|lock| foreign_holder_note(lock, style)).flatten();
         lines(self.to_table(style).plain_lines(0).iter().map(|line| line.trim_end().to_owned()).chain(notes))
     }
 }

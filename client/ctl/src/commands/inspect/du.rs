@@ -83,7 +83,7 @@ impl Simple for UsageResponse {
         let (level, largest) = tables(self, bytes);
         let mut text = level.plain_lines(NUMBER_COLUMNS);
         if let Some(largest) = largest {
-            text.push("\nLargest at any depth:".to_owned());
+            text.extend([String::new(), "Largest at any depth:".to_owned()]);
             text.extend(largest.plain_lines(NUMBER_COLUMNS));
         }
         lines(text.into_iter())

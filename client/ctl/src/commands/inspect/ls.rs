@@ -58,8 +58,10 @@ fn show(session: &Session, entries: &[ListEntry], has_head: bool) -> Result<(), 
     let table = || table(entries, session.globals.byte_style());
     match session.globals.write_out {
         Format::Json => entries.iter().try_for_each(|entry| session.printer.show_if_json(entry)),
-        Format::Simple => output::line(&table().plain_lines(2)[usize::from(!has_head)..].join("\n")),
-        Format::Table => output::line(table().text().trim_end()),
+        Format::Simple => {
+            output::write(&output::lines(table().plain_lines(2).into_iter().skip(usize::from(!has_head))))
+        }
+        Format::Table => output::write(table().text().as_bytes()),
     }
 }
 

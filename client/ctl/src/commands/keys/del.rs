@@ -4,7 +4,7 @@ use clap::Args;
 use holdfast_client::Delete;
 
 use crate::failure::Failure;
-use crate::flags::values::{RangeArgs, bytes, check_range};
+use crate::flags::values::{KeySelection, RangeArgs};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -22,15 +22,11 @@ pub(crate) async fn del(session: &Session, args: DelArgs) -> Result<(), Failure>
 }
 
 pub(crate) fn del_of(args: DelArgs) -> Result<Delete, Failure> {
-    let range = args.range;
-    check_range(&range)?;
-    let mut delete = Delete::new(bytes(range.key));
-    if range.prefix {
-        delete = delete.prefix();
-    } else if range.from_key {
-        delete = delete.from_key();
-    } else if let Some(end) = range.range_end {
-        delete = delete.range(bytes(end));
-    }
+    let delete = match args.range.select_explicitly()? {
+        KeySelection::Key(key) => Delete::new(key),
+        KeySelection::Range(key, end) => Delete::new(key).range(end),
+        KeySelection::Prefix(prefix) => Delete::new(prefix).prefix(),
+        KeySelection::From(key) => Delete::new(key).from_key(),
+    };
     Ok(if args.prev_kv { delete.prev_kv() } else { delete })
 }

@@ -6,7 +6,7 @@ use holdfast_client::{Get, Order, Priority, SortBy};
 
 use crate::failure::{Failure, warn};
 use crate::flags::point::RevisionOrTime;
-use crate::flags::values::{RangeArgs, bytes, check_range};
+use crate::flags::values::{KeySelection, RangeArgs};
 use crate::output::Format;
 use crate::output::keys::{Listing, ValueStyle};
 use crate::session::Session;
@@ -82,16 +82,13 @@ pub(crate) fn get_of(args: GetArgs) -> Result<Get, Failure> {
 }
 
 fn get_without_revision(args: GetArgs) -> Result<Get, Failure> {
-    let range = args.range;
-    check_range(&range)?;
-    let mut get = Get::new(bytes(range.key)).limit(args.limit);
-    if range.prefix {
-        get = get.prefix();
-    } else if range.from_key {
-        get = get.from_key();
-    } else if let Some(end) = range.range_end {
-        get = get.range(bytes(end));
-    }
+    let mut get = match args.range.select()? {
+        KeySelection::Key(key) => Get::new(key),
+        KeySelection::Range(key, end) => Get::new(key).range(end),
+        KeySelection::Prefix(prefix) => Get::new(prefix).prefix(),
+        KeySelection::From(key) => Get::new(key).from_key(),
+    };
+    get = get.limit(args.limit);
     get = match args.consistency.as_str() {
         "l" => get,
         "s" => get.serializable(),

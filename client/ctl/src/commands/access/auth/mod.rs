@@ -8,10 +8,11 @@ use holdfast_client::{Access, PermittedKeys, prefix_end};
 
 use self::output::TextAnswer;
 use crate::failure::Failure;
-use crate::flags::values::{RangeArgs, bytes};
+use crate::flags::values::{KeySelection, RangeArgs};
 use crate::input;
 use crate::output::ToJson;
 use crate::session::Session;
+use crate::text::printable;
 
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub(crate) enum AuthCommand {
@@ -92,8 +93,8 @@ pub(crate) async fn auth(session: &Session, command: AuthCommand) -> Result<(), 
         }
         AuthCommand::Status => {
             let status = session.client.auth_status().await?;
-            let (enabled, revision) = (status.enabled, status.auth_revision);
-            print_answer(session, &format!("Authentication Status: {enabled}\nAuthRevision: {revision}"), &status)
+            let enabled = format!("Authentication Status: {}", status.enabled);
+            print_lines(session, &[enabled, format!("AuthRevision: {}", status.auth_revision)], &status)
         }
     }
 }
@@ -107,7 +108,7 @@ pub(crate) async fn user(session: &Session, command: UserCommand) -> Result<(), 
         }
         UserCommand::Add { user, no_password: false } => {
             let (name, password) = match user.split_once(':') {
-                Some((name, password)) => (name.to_owned(), password.to_owned()),
+                Some((name, password)) => (name.to_owned(), reject_empty(password.to_owned())?),
                 None => (user.clone(), new_password(&user)?),
             };
             let answer = client.user_add(&name, Some(&password)).await?;
@@ -116,11 +117,11 @@ pub(crate) async fn user(session: &Session, command: UserCommand) -> Result<(), 
         UserCommand::Get { user } => {
             let answer = client.user_get(&user).await?;
             let shown: String = answer.roles.iter().map(|role| format!(" {role}")).collect();
-            print_answer(session, &format!("User: {user}\nRoles:{shown}"), &answer)
+            print_lines(session, &[format!("User: {user}"), format!("Roles:{shown}")], &answer)
         }
         UserCommand::List => {
             let answer = client.user_list().await?;
-            print_answer(session, &answer.users.join("\n"), &answer)
+            print_lines(session, &answer.users, &answer)
         }
         UserCommand::Delete { user } => {
             let answer = client.user_delete(&user).await?;
@@ -150,11 +151,11 @@ pub(crate) async fn role(session: &Session, command: RoleCommand) -> Result<(), 
         }
         RoleCommand::Get { role } => {
             let answer = client.role_get(&role).await?;
-            print_answer(session, &permissions(&role, &answer.perm), &answer)
+            session.printer.show(&TextAnswer { text: &permissions(&role, &answer.perm), answer: &answer })
         }
         RoleCommand::List => {
             let answer = client.role_list().await?;
-            print_answer(session, &answer.roles.join("\n"), &answer)
+            print_lines(session, &answer.roles, &answer)
         }
         RoleCommand::Delete { role } => {
             let answer = client.role_delete(&role).await?;
@@ -166,10 +167,11 @@ pub(crate) async fn role(session: &Session, command: RoleCommand) -> Result<(), 
                 "write" => Access::Write,
                 _ => Access::Readwrite,
             };
-            let answer = client.role_grant_permission(&role, access, keys(range)).await?;
+            let answer = client.role_grant_permission(&role, access, keys(range.select_explicitly()?)).await?;
             print_answer(session, &format!("Role {role} updated"), &answer)
         }
         RoleCommand::RevokePermission { role, range } => {
+            let range = range.select_explicitly()?;
             let what = revoked_range_text(&range);
             let answer = client.role_revoke_permission(&role, keys(range)).await?;
             print_answer(session, &format!("Permission of {what} is revoked from role {role}"), &answer)
@@ -178,45 +180,53 @@ pub(crate) async fn role(session: &Session, command: RoleCommand) -> Result<(), 
 }
 
 fn print_answer(session: &Session, text: &str, answer: &impl ToJson) -> Result<(), Failure> {
-    session.printer.show(&TextAnswer { text, answer })
+    print_lines(session, &[text.to_owned()], answer)
+}
+
+fn print_lines(session: &Session, lines: &[String], answer: &impl ToJson) -> Result<(), Failure> {
+    let lines: Vec<_> = lines.iter().map(|line| printable(line)).collect();
+    session.printer.show(&TextAnswer { text: &lines.join("\n"), answer })
 }
 
 fn new_password(user: &str) -> Result<String, Failure> {
     let password = input::password(&format!("Password of {user}: "));
-    let password = password.map_err(|error| Failure::file("cannot read the password", &error))?;
-    if password.is_empty() { Err(Failure::args("empty password")) } else { Ok(password) }
+    reject_empty(password.map_err(|error| Failure::file("cannot read the password", &error))?)
 }
 
-fn keys(range: RangeArgs) -> PermittedKeys {
-    let key = bytes(range.key);
-    match range.range_end {
-        _ if range.prefix => PermittedKeys::prefix(key),
-        _ if range.from_key => PermittedKeys::from_key(key),
-        Some(end) => PermittedKeys::range(key, bytes(end)),
-        None => PermittedKeys::key(key),
+fn reject_empty(password: String) -> Result<String, Failure> {
+    if password.is_empty() {
+        return Err(Failure::args("empty password; give one, or add a user with --no-password for a certificate"));
+    }
+    Ok(password)
+}
+
+fn keys(range: KeySelection) -> PermittedKeys {
+    match range {
+        KeySelection::Key(key) => PermittedKeys::key(key),
+        KeySelection::Range(key, end) => PermittedKeys::range(key, end),
+        KeySelection::Prefix(prefix) => PermittedKeys::prefix(prefix),
+        KeySelection::From(key) => PermittedKeys::from_key(key),
     }
 }
 
-fn revoked_range_text(range: &RangeArgs) -> String {
-    let key = range.key.to_string_lossy();
-    match &range.range_end {
-        _ if range.prefix => {
-            let prefix = bytes(range.key.clone());
-            format!("range [{key}, {})", String::from_utf8_lossy(&prefix_end(&prefix)))
-        }
-        _ if range.from_key => format!("range [{key}, <open ended>"),
-        Some(end) => format!("range [{key}, {})", end.to_string_lossy()),
-        None => format!("key {key}"),
+fn revoked_range_text(range: &KeySelection) -> String {
+    let text = String::from_utf8_lossy;
+    match range {
+        KeySelection::Key(key) => format!("key {}", text(key)),
+        KeySelection::Range(key, end) => format!("range [{}, {})", text(key), text(end)),
+        KeySelection::Prefix(prefix) if prefix.is_empty() => "all keys".to_owned(),
+        KeySelection::Prefix(key) => format!("range [{}, {})", text(key), String::from_utf8_lossy(&prefix_end(key))),
+        KeySelection::From(key) => format!("range [{}, <open ended>", text(key)),
     }
 }
 
 /// Lists the readable keys, then the writable ones.
 fn permissions(role: &str, all: &[Permission]) -> String {
-    let mut text = format!("Role {role}");
+    let mut text = format!("Role {}", printable(role));
     for (title, other) in [("KV Read:", Access::Write), ("KV Write:", Access::Read)] {
         text.push_str(&format!("\n{title}"));
         for one in all.iter().filter(|one| one.perm_type() != other) {
-            text.push_str(&format!("\n\t{}", format_permission(one)));
+            text.push_str(&format!("\n\t{}", printable(&format_permission(one))));
         }
     }
     text

@@ -12,7 +12,7 @@ use rustix::process::getuid;
 
 use self::output::{Limits, Switches};
 use crate::failure::{Failure, warn};
-use crate::flags::values::bytes;
+use crate::flags::values::{bytes, explicit_prefix};
 use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
@@ -86,6 +86,9 @@ pub(crate) struct SwitchArgs {
     name: SwitchName,
     #[command(flatten)]
     tenant: TenantArgs,
+    /// For prefix-writes: all keys
+    #[arg(long, conflicts_with_all = ["prefix", "tenant_user"])]
+    all: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -100,7 +103,7 @@ enum SwitchName {
     ArchiveUploads,
     /// Reads, writes and new watches of --prefix or --tenant-user
     Tenant,
-    /// Writes to --prefix, which another cluster has taken over; `migrate cutover` turns it off
+    /// Writes to --prefix or --all, which another cluster has taken over; `migrate cutover` turns it off
     PrefixWrites,
 }
 
@@ -129,10 +132,7 @@ impl SwitchArgs {
     fn into_switch(self) -> Result<Switch, Failure> {
         match self.name {
             SwitchName::Tenant => Ok(Switch::Tenant(self.tenant.into_tenant()?)),
-            SwitchName::PrefixWrites => match self.tenant.prefix {
-                Some(prefix) => Ok(Switch::PrefixWrites(bytes(prefix))),
-                None => Err(Failure::args("prefix missing; use --prefix PREFIX, or --prefix '' for all keys")),
-            },
+            SwitchName::PrefixWrites => explicit_prefix(self.tenant.prefix, self.all).map(Switch::PrefixWrites),
             _ if self.tenant.prefix.is_some() || self.tenant.tenant_user.is_some() => {
                 Err(Failure::args("this switch applies to all tenants; omit the tenant, or use the switch `tenant`"))
             }

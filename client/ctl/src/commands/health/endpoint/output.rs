@@ -3,7 +3,7 @@
 use holdfast_client::proto::etcdserverpb::{HashKvResponse, StatusResponse};
 
 use crate::output::json::list;
-use crate::output::{ByteStyle, Object, Simple, Table, Tabular, go, to_json};
+use crate::output::{ByteStyle, Object, Simple, Table, Tabular, go, lines, to_json};
 
 pub(super) struct EndpointStatus {
     pub(super) endpoint: String,
@@ -50,7 +50,7 @@ fn status_cells(one: &EndpointStatus) -> Vec<String> {
 
 impl Simple for Vec<EndpointStatus> {
     fn simple(&self, _: ByteStyle) -> Vec<u8> {
-        self.iter().map(|one| status_cells(one).join(", ") + "\n").collect::<String>().into_bytes()
+        lines(self.iter().map(|one| status_cells(one).join(", ")))
     }
 }
 
@@ -75,10 +75,10 @@ impl Tabular for Vec<EndpointStatus> {
 impl Simple for Vec<EndpointHealth> {
     fn simple(&self, _: ByteStyle) -> Vec<u8> {
         let line = |one: &EndpointHealth| match &one.error {
-            None => format!("{} is healthy: successfully committed proposal: took = {}\n", one.endpoint, one.took),
-            Some(error) => format!("{} is unhealthy: failed to commit proposal: {error}\n", one.endpoint),
+            None => format!("{} is healthy: successfully committed proposal: took = {}", one.endpoint, one.took),
+            Some(error) => format!("{} is unhealthy: failed to commit proposal: {error}", one.endpoint),
         };
-        self.iter().map(line).collect::<String>().into_bytes()
+        lines(self.iter().map(line))
     }
 }
 
@@ -94,7 +94,7 @@ impl Tabular for Vec<EndpointHealth> {
 
 impl Simple for Vec<EndpointHash> {
     fn simple(&self, _: ByteStyle) -> Vec<u8> {
-        self.iter().map(|one| format!("{}, {}\n", one.endpoint, one.hash.hash)).collect::<String>().into_bytes()
+        lines(self.iter().map(|one| format!("{}, {}", one.endpoint, one.hash.hash)))
     }
 }
 

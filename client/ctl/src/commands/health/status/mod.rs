@@ -14,11 +14,11 @@ use holdfast_client::Diagnosis;
 use holdfast_client::proto::v1::{Availability, MigrationPhase, ReplicationStatus};
 
 use crate::failure::Failure;
-use crate::output::{Format, line};
+use crate::output::{Format, write};
 use crate::session::Session;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
-const CLEAR_SCREEN: &str = "\x1b[2J\x1b[H";
+const CLEAR_SCREEN: &str = "\x1b[2J\x1b[H\n";
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
@@ -41,7 +41,7 @@ pub(crate) async fn status(session: &Session, args: StatusArgs) -> Result<(), Fa
         ticks.tick().await;
         let diagnosis = client.diagnose().await?;
         if args.watch && session.globals.write_out != Format::Json {
-            line(if std::io::stdout().is_terminal() { CLEAR_SCREEN } else { "" })?;
+            write(if std::io::stdout().is_terminal() { CLEAR_SCREEN } else { "\n" }.as_bytes())?;
         }
         session.printer.show(&diagnosis)?;
         if !args.watch {

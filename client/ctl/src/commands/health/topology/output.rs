@@ -8,6 +8,7 @@ use holdfast_client::proto::v1::{Availability, Memory, TopologyMember, TopologyR
 
 use crate::output::json::list;
 use crate::output::{ByteStyle, Json, Object, Simple, Table, Tabular, is_reachable, role_text, to_json};
+use crate::text::printable;
 
 /// The feature level, and whether the cluster can be raised to a higher one.
 fn feature_level(topology: &TopologyResponse) -> String {
@@ -22,12 +23,12 @@ fn feature_level(topology: &TopologyResponse) -> String {
 /// etcdctl has no such command, so this is meant for people: first whether the cluster works, then the tables.
 impl Simple for TopologyResponse {
     fn simple(&self, _: ByteStyle) -> Vec<u8> {
-        let mut out = format!("{}\n", self.summary);
+        let mut out = format!("{}\n", printable(&self.summary));
         let queried = self.header.as_ref().map_or(0, |header| header.member_id);
         if self.availability() != Availability::Available
             && let Some(member) = self.members.iter().find(|member| member.id == queried)
         {
-            let _ = write!(out, "Seen from {} ({queried:x})", member.name);
+            let _ = write!(out, "Seen from {} ({queried:x})", printable(&member.name));
             let has_unreachable = !self.members.iter().all(is_reachable);
             out.push_str(if has_unreachable { ": unreachable members are down, or cut off.\n" } else { ".\n" });
         }

@@ -4,6 +4,7 @@ use rustix::termios::tcgetwinsize;
 
 use crate::failure::Failure;
 use crate::output;
+use crate::text::printable;
 
 /// Switches to the alternate screen, and hides the cursor.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l";
@@ -33,7 +34,8 @@ impl Screen {
         let reported = tcgetwinsize(std::io::stdout()).ok().filter(|size| size.ws_col > 0 && size.ws_row > 0);
         let size = reported.map_or(DEFAULT_SIZE, |size| Size { columns: size.ws_col.into(), rows: size.ws_row.into() });
         // One write, so that it does not flicker. A line break after the last row would scroll.
-        output::write(format!("{CURSOR_HOME}{CLEAR_BELOW}{}", render(size).join("\n")).as_bytes())
+        let lines: Vec<_> = render(size).iter().map(|line| printable(line)).collect();
+        output::write(format!("{CURSOR_HOME}{CLEAR_BELOW}{}", lines.join("\n")).as_bytes())
     }
 }
 

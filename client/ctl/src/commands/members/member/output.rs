@@ -2,7 +2,8 @@
 
 use holdfast_client::proto::etcdserverpb::{Member, MemberAddResponse, MemberListResponse, ResponseHeader};
 
-use crate::output::{ByteStyle, Object, Simple, Table, Tabular, to_json};
+use crate::output::{ByteStyle, Object, Simple, Table, Tabular, lines, to_json};
+use crate::text::printable;
 
 pub(super) struct MemberAdded {
     /// The name given on the command line; the server learns it when the member starts.
@@ -52,7 +53,7 @@ fn cluster_id(header: Option<&ResponseHeader>) -> u64 {
 
 impl Simple for MemberListResponse {
     fn simple(&self, _: ByteStyle) -> Vec<u8> {
-        self.members.iter().map(|member| member_cells(member).join(", ") + "\n").collect::<String>().into_bytes()
+        lines(self.members.iter().map(|member| member_cells(member).join(", ")))
     }
 }
 
@@ -75,7 +76,7 @@ impl Simple for MemberAdded {
                 everyone.extend(member.peer_ur_ls.iter().map(|url| format!("{name}={url}")));
             }
         }
-        let (name, everyone, urls) = (&self.name, everyone.join(","), added.peer_ur_ls.join(","));
+        let (name, everyone, urls) = (&self.name, printable(&everyone.join(",")), added.peer_ur_ls.join(","));
         let id = added.id;
         format!(
             "Member {id:16x} added to cluster {cluster:16x}\n\nETCD_NAME=\"{name}\"\n\
@@ -104,8 +105,8 @@ impl Tabular for MemberChanged {}
 
 impl Simple for MemberDecommissioned {
     fn simple(&self, _: ByteStyle) -> Vec<u8> {
-        format!("Member {} decommissioned from cluster {:x}\n", self.name, cluster_id(self.header.as_ref()))
-            .into_bytes()
+        let cluster = cluster_id(self.header.as_ref());
+        format!("Member {} decommissioned from cluster {cluster:x}\n", printable(&self.name)).into_bytes()
     }
 }
 

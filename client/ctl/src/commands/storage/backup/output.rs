@@ -11,7 +11,7 @@ use crate::output::age::when;
 use crate::output::{ByteStyle, Json, Object, Simple, Table, Tabular, ToJson, counted, go};
 
 fn text(lines: Vec<String>) -> Vec<u8> {
-    (lines.join("\n") + "\n").into_bytes()
+    crate::output::lines(lines.into_iter())
 }
 
 fn seconds(ms: u64) -> f64 {
@@ -129,7 +129,9 @@ impl Simple for ArchiveListing {
     fn simple(&self, bytes: ByteStyle) -> Vec<u8> {
         let mut lines = vec![format!("Timeline {}: {}", self.timeline, totals(self.inspection))];
         lines.extend(self.cluster.iter().map(|cluster| format!("Cluster {cluster}")));
-        lines.extend(self.table(bytes).iter().flatten().map(|table| table.text().trim_end().to_owned()));
+        for table in self.table(bytes).iter().flatten() {
+            lines.extend(table.text().lines().map(str::to_owned));
+        }
         lines.extend(self.ranges.iter().map(|range| format!("Restorable {range}")));
         if self.ranges.is_empty() {
             lines.push("NOTHING CAN BE RESTORED: there is no whole base. The cluster makes one.".to_owned());

@@ -217,15 +217,18 @@ impl KeyReader {
         }
         let lacks_slash =
             |from: &[u8], to: &[u8]| from.ends_with(b"/") && to.last().is_some_and(u8::is_ascii_alphanumeric);
-        let key = match (self.from_prefix.as_ref().or(exported), &self.to_prefix) {
+        let key = match (self.from_prefix.as_ref().or(exported).map(Vec::as_slice), &self.to_prefix) {
             (Some(from), Some(to)) if self.from_prefix.is_none() && lacks_slash(from, to) => {
                 return Err(
                     "--to-prefix lacks the slash of the exported prefix; add it, or set --from-prefix".to_owned()
                 );
             }
+            (Some([_, ..]), Some(to)) if self.from_prefix.is_none() && to.is_empty() => {
+                return Err("--to-prefix is empty; to remove the exported prefix, also set --from-prefix".to_owned());
+            }
             (_, None) => key.to_vec(),
             (None, Some(_)) => return Err("prefix to replace unknown; set --from-prefix".to_owned()),
-            (Some(from), Some(to)) => match key.strip_prefix(&from[..]) {
+            (Some(from), Some(to)) => match key.strip_prefix(from) {
                 Some(rest) => [to, rest].concat(),
                 None => return Err(format!("key lacks the prefix \"{}\"; check --from-prefix", from.escape_ascii())),
             },

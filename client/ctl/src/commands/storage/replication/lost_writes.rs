@@ -38,7 +38,7 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
         }
     })?;
     if !rows.is_empty() {
-        line(Table::new(&COLUMNS, rows).text().trim_end())?;
+        crate::output::write(Table::new(&COLUMNS, rows).text().as_bytes())?;
     }
     session.printer.show_if_json(&summary)?;
     let fork = summary.fork.unwrap_or_default();

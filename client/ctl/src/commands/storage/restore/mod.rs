@@ -13,7 +13,7 @@ use holdfast_client::{KeyOutcome, PrefixRestore, RestoreEvent};
 
 use self::output::{RestoreTotals, RestoredKey};
 use crate::failure::{Failure, warn};
-use crate::flags::values::bytes;
+use crate::flags::values::explicit_prefix;
 use crate::session::Session;
 
 pub(crate) const HELP: &str = "\
@@ -27,9 +27,12 @@ A time without an offset is local time, and means the start of that second.";
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// Keys that begin with this; "" is all keys
-    #[arg(long)]
-    prefix: OsString,
+    /// Keys that begin with this
+    #[arg(long, required_unless_present = "all")]
+    prefix: Option<OsString>,
+    /// All keys
+    #[arg(long, conflicts_with = "prefix")]
+    all: bool,
     /// revision N, a time (14:31, 14:31:05, 2025-06-30 14:31, 2025-06-30T14:31:05Z), or a time ago (5m)
     #[arg(long, value_name = "TARGET", num_args = 1..=3, required = true)]
     to: Vec<String>,
@@ -55,7 +58,7 @@ pub(crate) async fn restore(session: &Session, args: RestoreArgs) -> Result<(), 
     let target = RestoreTarget::parse(&args.to.join(" "))
         .map_err(|wrong| Failure::args(format!("--to: {}", wrong.replace("latest, ", ""))))?;
     let restore = PrefixRestore {
-        prefix: bytes(args.prefix).into(),
+        prefix: explicit_prefix(args.prefix, args.all)?.into(),
         target,
         timeline: args.timeline,
         deletes_newer: args.delete_newer,

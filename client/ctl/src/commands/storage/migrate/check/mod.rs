@@ -73,11 +73,15 @@ impl Simple for CheckReport {
             format!("{label} ({topic}): {text}")
         });
         let next = match self.blockers() {
-            0 => "Nothing that was checked prevents the move.\nNext: `migrate start` with the same flags".to_owned(),
-            count => format!("The move cannot start.\nNext: resolve {}, and check again", counted(count, "obstacle")),
+            0 => ["Nothing that was checked prevents the move.", "Next: `migrate start` with the same flags"]
+                .map(String::from),
+            count => [
+                "The move cannot start.".into(),
+                format!("Next: resolve {}, and check again", counted(count, "obstacle")),
+            ],
         };
         let gap = (!self.findings.is_empty()).then(String::new);
-        lines(columns(summary(&self.facts)).chain(gap).chain(findings).chain([String::new(), next]))
+        lines(columns(summary(&self.facts)).chain(gap).chain(findings).chain([String::new()]).chain(next))
     }
 }
 
