@@ -279,11 +279,11 @@ impl Replicator {
         }
         let unix_ms = self.member().peers().wall_clocks().cluster_unix_ms();
         let issued = Revision(revision.0.max(progress.source_revision).max(row.last_jump()));
-        let jump = RevisionJump {
-            issued,
-            at_least: Revision(force.revision.min(issued.0.saturating_add(JUMP_REVISIONS_MAX))),
+        let revision_max = issued.0.saturating_add(JUMP_REVISIONS_MAX);
+        if force.revision > revision_max {
+            return reject(format!("revision {} is too high; give --revision {revision_max} or less", force.revision));
         }
-        .target(unix_ms);
+        let jump = RevisionJump { issued, at_least: Revision(force.revision) }.target(unix_ms);
         let advise = |behind: state::ClockBehind| {
             let (time, issued) = (utc_text(behind.unix_ms), behind.issued);
             reject(format!("{time} gives no revision above {issued}; correct the clock, or give a higher --revision"))

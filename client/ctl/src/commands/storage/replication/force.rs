@@ -106,7 +106,8 @@ fn consequences(status: &ReplicationStatus, preview: &ReplicationStatus, at_unix
             utc_text(fork.complete_unix_ms),
             seconds(age_ms)
         ),
-        "  Clients:       the revision jumps and older ones are compacted; watches must read again".to_owned(),
+        format!("  Continues at:  revision {}, or higher if the clock gives more by then", fork.first_revision),
+        "  Clients:       older revisions are compacted; watches must read again".to_owned(),
     ];
     let stopped = [&fork.old_primary, &fork.old_successor].map(Option::as_ref).into_iter().flatten();
     let condition = if status.successor.is_some() { "for good if it has further writes" } else { "FOR GOOD" };
