@@ -381,6 +381,7 @@ fn open_state(settings: &Settings, io: &Io) -> Result<(Store, Option<LogId>, Rev
     api::remove_leftover_checkpoints(&store).map_err(in_state)?;
     let engine = store.engine();
     let view = engine.view();
+    state::check_rows(view.as_ref()).map_err(in_state)?;
     let applied = state::applied(view.as_ref()).map_err(in_state)?;
     check_role(settings, applied, state::is_of_witness(view.as_ref()).map_err(in_state)?)?;
     let revision = mvcc::revision(view.as_ref()).map_err(in_reading)?;

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use holdfast_base::env::RealDisk;
 use holdfast_base::types::{FeatureLevel, LeaseId};
 use holdfast_proto::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_proto::etcdserverpb::request_op::Request as Op;
@@ -18,6 +20,7 @@ use holdfast_proto::etcdserverpb::{
 use holdfast_proto::log::auth_change::Change;
 use holdfast_proto::log::{Command, outcome};
 use holdfast_store::state::command;
+use holdfast_store::storage::{Batch, Column, RocksEngineFactory, Store};
 use holdfast_store::wal::WalOptions;
 use holdfast_store::{auth, lease, mvcc};
 
@@ -163,4 +166,39 @@ async fn data_directories_of_earlier_versions_open() {
         node.components().writes.propose(command::put(put("new", "1", 0)), Deadline::after_ms(20_000)).await.unwrap();
         node.stop().await;
     }
+}
+
+/// Changes the rows of a copy of the oldest directory, starts it, and returns its bounds and those after a write.
+async fn bounds_after_start(change: impl FnOnce(mvcc::RevisionBounds, &mut Batch)) -> [mvcc::RevisionBounds; 2] {
+    let folder = tempfile::tempdir().unwrap();
+    let data_dir = folder.path().join("data");
+    copy_dir(&Path::new(DIRS).join("0.1.0"), &data_dir);
+    let engines = Arc::new(RocksEngineFactory::default());
+    let engine = Store::open(engines, Arc::new(RealDisk), &data_dir, FeatureLevel::FIRST).unwrap().engine();
+    let mut batch = Batch::default();
+    change(mvcc::RevisionBounds::load(&*engine.view()).unwrap(), &mut batch);
+    engine.write(batch).and_then(|()| engine.flush()).unwrap();
+    drop(engine);
+
+    let node = start(&data_dir, WalOptions::default()).await;
+    check_state(&node);
+    let bounds = || mvcc::RevisionBounds::load(&*node.member().store().engine().view()).unwrap();
+    let before = bounds();
+    node.components().writes.propose(command::put(put("new", "1", 0)), Deadline::after_ms(20_000)).await.unwrap();
+    let after = bounds();
+    node.stop().await;
+    [before, after]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn state_with_the_first_rows_of_revisions_or_with_none_continues_its_revisions() {
+    let expected = bounds_after_start(|_, _| {}).await;
+    let as_in_the_first_versions = |bounds: mvcc::RevisionBounds, batch: &mut Batch| {
+        batch.delete(Column::Meta, "revisions");
+        batch.put(Column::Meta, "revision", bounds.revision.0.to_le_bytes().to_vec());
+        batch.put(Column::Meta, "compacted", bounds.oldest().0.to_le_bytes().to_vec());
+    };
+    assert_eq!(bounds_after_start(as_in_the_first_versions).await, expected);
+    let rebuilt_from_the_log = bounds_after_start(|_, batch| batch.delete(Column::Meta, "revisions")).await;
+    assert_eq!(rebuilt_from_the_log, expected);
 }

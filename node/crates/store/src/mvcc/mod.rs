@@ -57,6 +57,7 @@ pub use read::pages::PageCounts;
 pub use read::range::{RangeLimits, range, range_up_to};
 pub use read::range_chunks::RangeChunks;
 pub use read::scan::{AsOf, key_meta, list_keys, scan_keys};
+pub(crate) use revision_bounds::REVISIONS;
 pub use revision_bounds::{RevisionBounds, compacted, revision};
 pub use rows::{EventKind, EventRevision, KeyMeta, VersionRow};
 pub use value::{VerifiedValue, prev_kv, read_value, value_at};

@@ -10,7 +10,9 @@ use super::rows::corrupt_row;
 use crate::storage::{Column, EngineError, View};
 
 /// One row for both, because every read needs them.
-const REVISIONS: &[u8] = b"revisions";
+pub(crate) const REVISIONS: &[u8] = b"revisions";
+/// The first versions had a row for each.
+const EARLIER_ROWS: [&[u8]; 2] = [b"revision", b"compacted"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RevisionBounds {
@@ -20,14 +22,44 @@ pub struct RevisionBounds {
 }
 
 impl RevisionBounds {
+    const EMPTY: Self = Self { revision: Revision::FIRST, compacted: None };
+
+    /// That of an empty store without a row. `state::check_rows` finds a row that is lost.
     pub fn load(view: &dyn View) -> Result<Self, EngineError> {
-        let Some(row) = view.get(Column::Meta, REVISIONS)? else {
-            return Ok(Self { revision: Revision::FIRST, compacted: None });
-        };
+        match Self::load_row(view)? {
+            Some(bounds) if bounds != Self::EMPTY => Ok(bounds),
+            // Versions that overlooked the earlier rows have stored an empty store beside them.
+            _ => Ok(Self::load_earlier_rows(view)?.unwrap_or(Self::EMPTY)),
+        }
+    }
+
+    /// Converts the earlier rows, if [`Self::load`] uses them.
+    pub(crate) fn convert_earlier_rows(overlay: &mut Overlay<'_>) -> Result<(), EngineError> {
+        if Self::load_row(overlay)?.is_none_or(|bounds| bounds == Self::EMPTY)
+            && let Some(bounds) = Self::load_earlier_rows(overlay)?
+        {
+            bounds.store(overlay);
+            EARLIER_ROWS.into_iter().for_each(|key| overlay.delete(Column::Meta, key));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn load_earlier_rows(view: &dyn View) -> Result<Option<Self>, EngineError> {
+        let [revision, compacted] = EARLIER_ROWS.map(|key| {
+            let Some(row) = view.get(Column::Meta, key)? else { return Ok(None) };
+            let number = row.as_ref().try_into().map_err(|_| corrupt_row(Column::Meta, key))?;
+            Ok::<_, EngineError>(Some(Revision(i64::from_le_bytes(number))))
+        });
+        let compacted = compacted?;
+        Ok(revision?.map(|revision| Self { revision, compacted }))
+    }
+
+    fn load_row(view: &dyn View) -> Result<Option<Self>, EngineError> {
+        let Some(row) = view.get(Column::Meta, REVISIONS)? else { return Ok(None) };
         let (numbers, rest) = row.as_chunks::<8>();
         let mut revisions = numbers.iter().map(|number| Revision(i64::from_le_bytes(*number)));
         match (revisions.next(), revisions.next(), revisions.next(), rest) {
-            (Some(revision), compacted, None, []) => Ok(Self { revision, compacted }),
+            (Some(revision), compacted, None, []) => Ok(Some(Self { revision, compacted })),
             _ => Err(corrupt_row(Column::Meta, REVISIONS)),
         }
     }

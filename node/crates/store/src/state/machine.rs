@@ -172,8 +172,10 @@ pub(super) struct ApplyRun<'v> {
 impl<'v> ApplyRun<'v> {
     fn begin(view: &'v dyn View, machine: StateMachine, options: RunOptions) -> Result<Self, EngineError> {
         let replication = replication::load(view)?;
+        let mut overlay = Overlay::new(view);
+        RevisionBounds::convert_earlier_rows(&mut overlay)?;
         Ok(Self {
-            overlay: Overlay::new(view),
+            overlay,
             revision_bounds: RevisionBounds::load(view)?,
             applied: meta::applied(view)?,
             leader_unix_ms: meta::leader_unix_ms(view)?,

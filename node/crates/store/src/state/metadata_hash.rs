@@ -9,13 +9,16 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
-use crate::mvcc::{ChunkHash, GC_PROGRESS};
+use crate::mvcc::{ChunkHash, GC_PROGRESS, Overlay, RevisionBounds};
 use crate::storage::{Column, EngineError, Scan, View};
 
 const COLUMNS: [Column; 6] =
     [Column::Lease, Column::LeaseKey, Column::Meta, Column::Auth, Column::Times, Column::Idempotency];
 
 pub fn hash_metadata(view: &dyn View) -> Result<ChunkHash, EngineError> {
+    // Each member converts them with the first entry that it applies after its upgrade.
+    let mut view = Overlay::new(view);
+    RevisionBounds::convert_earlier_rows(&mut view)?;
     let (mut hasher, mut rows, mut bytes) = (Sha256::new(), 0, 0);
     for column in COLUMNS {
         view.scan(column, Scan { from: &[], to: None, backwards: false }, &mut |key, value| {
@@ -40,7 +43,6 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::mvcc::Overlay;
     use crate::storage::MetaRows;
 
     fn hash_with(column: Column, key: &'static [u8], value: &'static str) -> [u8; 32] {

@@ -47,7 +47,7 @@ pub use effects::{ApplyError, CommittedEntry, CommittedPayload, Effects, Execute
 pub use idempotency::{RECORDS_BYTES_MAX, RecordUsage, check_records, is_repetition, record_usage};
 pub use key_counts::{CountScope, KeyCounts};
 pub use machine::StateMachine;
-pub use meta::{applied, leader_unix_ms, membership, parent_timeline, replaced_history_ids};
+pub use meta::{applied, check_rows, leader_unix_ms, membership, parent_timeline, replaced_history_ids};
 pub use metadata_hash::hash_metadata;
 pub use new_cluster::{NewPrimary, all_users, begin_cluster, begin_secondary, origin, set_parent_timeline};
 pub use replication::{follower_of, hash_replicated, load as replication, migration_login};

@@ -2,11 +2,14 @@
 //!
 //! Rows of revisions are in `mvcc/revision_bounds.rs`, those of alarms in `state/alarm.rs`.
 
+mod required_rows;
+
 use bytes::{BufMut, BytesMut};
 use holdfast_base::types::{LogId, Revision};
 use holdfast_proto::peer::Membership;
 use prost::Message;
 
+pub use self::required_rows::check_rows;
 use crate::mvcc::Overlay;
 use crate::storage::{Column, EngineError, View};
 
