@@ -37,6 +37,12 @@ pub const RETRY_AFTER_MS: &str = "holdfast-retry-after-ms";
 pub const SNAPSHOT_ID: &str = "holdfast-snapshot-id";
 /// The bytes that the client has already. Also in the response, to show that the server supports it.
 pub const SNAPSHOT_OFFSET: &str = "holdfast-snapshot-offset";
+/// With the value `true`, a member without a quorum sends its state and the rest of its log, instead of an error.
+pub const SNAPSHOT_WITHOUT_QUORUM: &str = "holdfast-snapshot-without-quorum";
+
+/// Request: etcd's label for the client in its metrics. A migration sends [`MIGRATION_API_VERSION`] to its source.
+pub const CLIENT_API_VERSION: &str = "client-api-version";
+pub const MIGRATION_API_VERSION: &str = "holdfast";
 
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 256;
 /// How long the outcome of a free-text key is kept by default, and a session after its last write, in seconds.

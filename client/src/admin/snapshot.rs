@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use holdfast_proto::etcdserverpb::SnapshotRequest;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use holdfast_proto::metadata::{SNAPSHOT_ID, SNAPSHOT_OFFSET};
+use holdfast_proto::metadata::{SNAPSHOT_ID, SNAPSHOT_OFFSET, SNAPSHOT_WITHOUT_QUORUM};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tonic::Code;
+use tonic::metadata::MetadataValue;
 
 use crate::connection::endpoints::Target;
 use crate::retry::{self, RequestKind};
@@ -35,6 +36,7 @@ pub struct SnapshotDownload {
     id: u64,
     digest: SnapshotDigest,
     is_resumable: bool,
+    is_quorum_optional: bool,
 }
 
 impl SnapshotDownload {
@@ -48,6 +50,12 @@ impl SnapshotDownload {
     #[must_use]
     pub fn with_id(id: u64) -> Self {
         Self { id, is_resumable: true, ..Self::default() }
+    }
+
+    /// Also accepts the snapshot of a member without a quorum. That has the rest of the member's log, and lacks the
+    /// writes that have not reached it.
+    pub fn allow_without_quorum(&mut self) {
+        self.is_quorum_optional = true;
     }
 
     /// Adds the next bytes that an earlier process has saved, so that the download resumes after them.
@@ -75,7 +83,8 @@ impl SnapshotDownload {
 }
 
 impl Client {
-    /// Writes a snapshot of the member at `endpoint` to `writer` and verifies its digest.
+    /// Writes a snapshot of the member at `endpoint` to `writer` and verifies its digest. Holdfast rejects the call
+    /// unless a quorum confirms that the member is up to date.
     ///
     /// # Errors
     /// [`Error::Snapshot`] if it is incomplete or corrupt, or the member's error. After any error, what was written
@@ -110,6 +119,9 @@ impl Client {
         if download.id != 0 {
             request.metadata_mut().insert(SNAPSHOT_ID, download.id.into());
             request.metadata_mut().insert(SNAPSHOT_OFFSET, download.bytes().into());
+        }
+        if download.is_quorum_optional {
+            request.metadata_mut().insert(SNAPSHOT_WITHOUT_QUORUM, MetadataValue::from_static("true"));
         }
         let response = rt::timeout(SNAPSHOT_IDLE_TIMEOUT, stub.snapshot(request)).await;
         let response = response.map_err(|_| stream_idle_error(endpoint))?.map_err(to_error)?;

@@ -10,6 +10,7 @@
 mod batch_limit;
 mod corrupt_entries;
 pub mod entry;
+pub mod log_tail;
 mod markers;
 mod metrics;
 mod pending_parts;

@@ -48,7 +48,12 @@ impl OpenCheckpoint {
     }
 
     pub fn view(&self) -> Box<dyn View + '_> {
-        self.0.engine.get().expect("create has opened it").view()
+        self.engine().view()
+    }
+
+    /// Its writes do not reach the member's state.
+    pub fn engine(&self) -> &dyn Engine {
+        &**self.0.engine.get().expect("create has opened it")
     }
 }
 

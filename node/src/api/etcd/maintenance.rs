@@ -331,7 +331,9 @@ impl Maintenance for MaintenanceService {
         };
         let (member, stopping, kept) =
             (self.context.member().clone(), self.stopping.clone(), self.kept_snapshots.clone());
-        let source = snapshot_stream::SnapshotSource { member, stopping, kept, resume, permit };
+        let reads = Arc::clone(self.context.reads());
+        let quorum = snapshot_stream::Quorum::from_metadata(request.metadata());
+        let source = snapshot_stream::SnapshotSource { member, reads, quorum, stopping, kept, resume, permit };
         let mut response = streamed(snapshot_stream::blobs(source, self.snapshot.clone(), call_record));
         if let Some(resume) = resume {
             response.metadata_mut().insert(holdfast_proto::metadata::SNAPSHOT_OFFSET, resume.offset.into());

@@ -3,6 +3,9 @@
 //! The file is generated from a checkpoint (hard links, so it is cheap) as the client reads, one chunk in memory at a
 //! time. The checkpoint is removed at the end, also if the client disconnects or stops reading. Only if
 //! the client has given it an id, it is kept for a resume (`snapshot_resume.rs`).
+//!
+//! The file has every write that was acknowledged before the call, because a quorum confirms the state first. If the
+//! client allows it, a member without a quorum adds the rest of its log: it cannot know which of that is acknowledged.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,19 +16,24 @@ use bytes::Bytes;
 use futures::Stream;
 use holdfast_base::rt::{self, ReadAttempt, ReadInfo};
 use holdfast_proto::etcdserverpb::SnapshotResponse;
+use holdfast_proto::metadata::SNAPSHOT_WITHOUT_QUORUM;
+use holdfast_store::mvcc::Overlay;
 use holdfast_store::storage::{CountedView, EngineError, Store};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 
 use super::snapshot_resume::{KeptSnapshots, Resume};
 use crate::api::call::shutdown::TerminationSignal;
 use crate::api::call::{CallRecord, RpcMethod};
 use crate::api::grpc_status::OrStatus as _;
 use crate::api::wire::large_response::drop_unread;
+use crate::apply::log_tail;
 use crate::etcd_snapshot::{OpenCheckpoint, STORAGE_VERSION, SnapshotWriter};
 use crate::member::{Deadline, Member, RequestError};
+use crate::requests::Reads;
 
 /// Message size in bytes. As in etcd.
 const BLOB_BYTES: usize = 32 * 1024;
@@ -35,11 +43,29 @@ const PLAN_TIMEOUT: Duration = Duration::from_secs(600);
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(600);
 /// Of empty messages, while a resume has not reached its offset. Clients give up on a silent stream.
 const SKIP_NOTICE_INTERVAL: Duration = Duration::from_secs(5);
+/// Long enough for an election.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Name prefix, to find checkpoints left over by a crash.
 const NAME_PREFIX: &str = "for-client-";
 
+/// Whether a snapshot needs the confirmation of a quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Quorum {
+    Required,
+    Optional,
+}
+
+impl Quorum {
+    pub fn from_metadata(metadata: &MetadataMap) -> Self {
+        let is_optional = metadata.get(SNAPSHOT_WITHOUT_QUORUM).is_some_and(|value| value == "true");
+        if is_optional { Self::Optional } else { Self::Required }
+    }
+}
+
 pub struct SnapshotSource {
     pub member: Arc<Member>,
+    pub reads: Arc<Reads>,
+    pub quorum: Quorum,
     pub stopping: TerminationSignal,
     pub kept: KeptSnapshots<SnapshotFile>,
     pub resume: Option<Resume>,
@@ -165,13 +191,39 @@ struct SnapshotFileReader {
 
 impl SnapshotFile {
     async fn create(source: &SnapshotSource) -> Result<Self, Status> {
+        let confirmed = source.reads.read_barrier(Deadline::after(QUORUM_TIMEOUT)).await;
+        if let (Err(error), Quorum::Required) = (&confirmed, source.quorum) {
+            // Not `Unavailable`, which etcdctl would repeat without end.
+            return Err(Status::failed_precondition(format!(
+                "holdfast: snapshot not confirmed by a quorum: {error}; use another member, or if the quorum is lost, \
+                 `holdfastctl snapshot save --without-quorum`"
+            )));
+        }
         let checkpoint = Arc::new(OpenCheckpoint::create(source.member.store(), NAME_PREFIX).await.or_status()?);
+        if confirmed.is_err() {
+            let (member, state) = (Arc::clone(&source.member), Arc::clone(&checkpoint));
+            rt::spawn_blocking(move || add_log_tail(&member, &state)).await.map_err(EngineError::Io).or_status()??;
+        }
         let state = Arc::clone(&checkpoint);
         let plan = move |attempt: &ReadAttempt<'_>| SnapshotWriter::plan(&CountedView::new(&*state.view(), attempt));
         let info = ReadInfo::essential(None, Deadline::after(PLAN_TIMEOUT).instant());
         let layout = rt::reads().read(info, plan).await.map_err(RequestError::from)?.or_status()?;
         Ok(Self { checkpoint, layout })
     }
+}
+
+fn add_log_tail(member: &Member, checkpoint: &OpenCheckpoint) -> Result<(), Status> {
+    let view = checkpoint.view();
+    let mut state = Overlay::new(&*view);
+    if let Some(stop) = log_tail::replay(&mut state, member.replica().log()).or_status()?.stop {
+        return Err(Status::failed_precondition(format!(
+            "holdfast: snapshot incomplete: {stop}; use another member, or stop this one and run \
+             `holdfast snapshot save`, which saves the entries before"
+        )));
+    }
+    let rows = state.into_batch();
+    drop(view);
+    checkpoint.engine().write(rows).or_status()
 }
 
 impl SnapshotFileReader {

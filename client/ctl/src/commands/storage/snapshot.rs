@@ -33,17 +33,20 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
-    /// Saves a snapshot of one member to a file and verifies it
+    /// Saves a snapshot of one member, which a quorum confirms, to a file and verifies it
     Save {
         path: PathBuf,
         /// Encrypt the snapshot with the first key in this file, of 64 hex digits
         #[arg(long, value_name = "FILE")]
         encryption_key_file: Option<PathBuf>,
+        /// After the loss of a quorum: save what this member has, with the rest of its log
+        #[arg(long)]
+        without_quorum: bool,
     },
 }
 
 pub(crate) async fn snapshot(session: &Session, command: SnapshotCommand) -> Result<(), Failure> {
-    let SnapshotCommand::Save { path, encryption_key_file } = command;
+    let SnapshotCommand::Save { path, encryption_key_file, without_quorum } = command;
     let key = encryption_key_file.map(|file| read_key_file(&file)).transpose()?.map(|mut keys| keys.remove(0));
     let [endpoint] = session.endpoints.as_slice() else {
         let message = "snapshot must be requested to one selected node, not multiple; give one --endpoints";
@@ -51,7 +54,7 @@ pub(crate) async fn snapshot(session: &Session, command: SnapshotCommand) -> Res
     };
     let begun = Instant::now();
     let mut part = Part::open(&path, key)?;
-    let saved = part.download(session, endpoint).await;
+    let saved = part.download(session, endpoint, without_quorum).await;
     if saved.is_err() && part.download.is_resumable() && part.key.is_none() {
         warn(&format!(
             "{} are in {}; repeat the command to resume",
@@ -144,12 +147,15 @@ impl Part {
         let _ = (std::fs::remove_file(path), std::fs::remove_file(with_suffix(path, ".id")));
     }
 
-    async fn download(&mut self, session: &Session, endpoint: &str) -> Result<(), Failure> {
+    async fn download(&mut self, session: &Session, endpoint: &str, without_quorum: bool) -> Result<(), Failure> {
         let (mut line, mut idle_attempts, mut has_restarted) = (ProgressLine::new(), 0, false);
         loop {
             let (begun, before) = (Instant::now(), self.download.bytes());
             if before > 0 {
                 warn(&format!("resuming after {}", go::size(before)));
+            }
+            if without_quorum {
+                self.download.allow_without_quorum();
             }
             let on_progress = |bytes: u64, total: u64| {
                 let (step, step_elapsed_ms) = ("saving".to_owned(), begun.elapsed().as_millis() as u64);

@@ -1,5 +1,5 @@
 //! The only survivor of three members, restarted without a quorum, has all entries that it knew to be committed. Root
-//! can log in with a password and save a snapshot.
+//! can log in with a password. A snapshot needs a flag then, and has the rest of the log too.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use holdfast_proto::etcdserverpb::RangeRequest;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use tonic::Request;
 
+use crate::archive::fixture::{expect, run_words};
 use crate::operator::auth;
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -52,8 +53,29 @@ async fn restarted_survivor_saves_what_was_committed() {
     let file = cluster.folder().join("survivor.db").display().to_string();
     let (endpoint, user) = (cluster.endpoint(SURVIVOR), auth::login_of_root());
     let save = ["--endpoints", &endpoint, "--user", &user, "snapshot", "save", &file].map(str::to_owned);
-    let saved = run(&holdfastctl_bin(), &save, "", LIMIT);
+    let unconfirmed = run(&holdfastctl_bin(), &save, "", LIMIT);
+    assert!(unconfirmed.combined_output().contains("--without-quorum"), "{}", unconfirmed.combined_output());
+    assert!(unconfirmed.code != Some(0) && !std::fs::exists(&file).unwrap());
+    let saved = run(&holdfastctl_bin(), &[&save[..], &["--without-quorum".to_owned()]].concat(), "", LIMIT);
     assert_eq!(saved.code, Some(0), "{}", saved.combined_output());
     let status = run(&holdfast_bin(), &["snapshot", "status", &file].map(str::to_owned), "", LIMIT);
     assert_eq!(status.code, Some(0), "{}", status.combined_output());
+}
+
+/// A survivor cannot know whether the last entries of its log were acknowledged.
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_without_a_quorum_has_the_entries_that_are_not_known_to_be_committed() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    let leader = cluster.wait_leader(None).await;
+    let client = cluster.client_of(leader, Duration::from_secs(2));
+    let revision = client.put("applied", "x").await.unwrap().header.unwrap().revision;
+    (0..cluster.len()).filter(|node| *node != leader).for_each(|node| cluster.pause(node));
+    client.put("only in the log", "x").await.unwrap_err();
+
+    let file = cluster.folder().join("tail.db").display().to_string();
+    let save = format!("--endpoints={} snapshot save {file} --without-quorum", cluster.endpoint(leader));
+    expect(&run_words(&holdfastctl_bin(), &save), 0, &[]);
+    let status = run_words(&holdfast_bin(), &format!("snapshot status {file} -w json"));
+    expect(&status, 0, &[&format!("\"revision\":{},", revision + 1)]);
+    assert!(client.get("only in the log").serializable().await.unwrap().kvs.is_empty());
 }
