@@ -3,8 +3,6 @@
 //! A program called `etcd` replaces an etcd binary. It accepts etcd's flags and uses etcd's defaults where they differ
 //! from ours.
 
-use std::time::Duration;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompatMode {
     Holdfast,
@@ -24,14 +22,6 @@ impl CompatMode {
         match self {
             CompatMode::Holdfast => "holdfast-cluster",
             CompatMode::Etcd => "etcd-cluster",
-        }
-    }
-
-    /// Default retention of history. etcd keeps all.
-    pub fn history_retention(self) -> Duration {
-        match self {
-            CompatMode::Holdfast => Duration::from_secs(3600),
-            CompatMode::Etcd => Duration::ZERO,
         }
     }
 

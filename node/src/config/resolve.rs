@@ -380,8 +380,14 @@ fn auto_compaction(reader: &FlagReader<'_>) -> Result<AutoCompaction, ConfigErro
         _ => values::expected("periodic or revision"),
     })?;
     let retention = reader.sources.get("auto-compaction-retention");
+    let has_archive = reader.sources.get("archive-url").is_some_and(|url| !url.text.is_empty());
     match (is_periodic, retention) {
-        (true, None) => Ok(periodic(reader.sources.compat_mode().history_retention())),
+        (true, None) => Ok(match reader.sources.compat_mode() {
+            // As etcd.
+            CompatMode::Etcd => AutoCompaction::Off,
+            CompatMode::Holdfast if has_archive => AutoCompaction::BesideArchive,
+            CompatMode::Holdfast => AutoCompaction::WhileItFits,
+        }),
         (true, Some(given)) => reader.parse("auto-compaction-retention", given, |text| {
             // A bare number means hours, as in etcd.
             let keep = match text.trim().parse::<u32>() {

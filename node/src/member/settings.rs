@@ -18,6 +18,11 @@ pub enum AutoCompaction {
     Revisions {
         keep: i64,
     },
+    /// Keeps history for as long as it fits into a share of the quota. The default without an archive.
+    WhileItFits,
+    /// Keeps an hour, because the archive has the rest. The history that a migration has brought is in no archive, so
+    /// such a cluster keeps it while it fits. The default with an archive.
+    BesideArchive,
 }
 
 /// What happens to learners in sync.

@@ -8,6 +8,7 @@ mod earlier_data;
 pub(crate) mod encryption;
 mod faults;
 pub(crate) mod fixture;
+mod history;
 mod measurements;
 mod replaced;
 mod restores;

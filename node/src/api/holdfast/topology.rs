@@ -13,12 +13,15 @@ use holdfast_proto::utc_text;
 use holdfast_proto::v1::topology_member::Role;
 use holdfast_proto::v1::topology_server::Topology as TopologyApi;
 use holdfast_proto::v1::{
-    Availability, DescribeRequest, DescribeResponse, MemberSpace, Problem, ReplicationStatus, TopologyMember,
-    TopologyRequest, TopologyResponse, ZoneQuorum,
+    Availability, DescribeRequest, DescribeResponse, HistoryStart, MemberSpace, Problem, ReplicationStatus,
+    TopologyMember, TopologyRequest, TopologyResponse, ZoneQuorum,
 };
 use holdfast_store::auth::{Caller, RequiredAccess};
+use holdfast_store::mvcc;
+use holdfast_store::storage::View;
 use tonic::{Request, Response, Status};
 
+use super::inspect::history_start;
 use crate::api::ApiOptions;
 use crate::api::call::{ApiContext, CallContext, RequiredRole, RpcMethod};
 use crate::archive::Archiver;
@@ -29,6 +32,8 @@ use crate::replication::Replicator;
 
 /// As for the alert `HoldfastCertificateExpires`.
 const CERTIFICATE_WARNING_S: i64 = 7 * 86_400;
+/// The answer must not depend on the disk.
+const HISTORY_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub struct TopologyService {
     context: ApiContext,
@@ -112,6 +117,21 @@ impl TopologyService {
         }
     }
 
+    /// Without its time if the disk is slow or damaged.
+    async fn history_without_archive(&self, call: &CallContext) -> Option<HistoryStart> {
+        let member = self.context.member();
+        if self.archiver.is_some() || member.is_witness() {
+            return None;
+        }
+        let read = |view: &dyn View| history_start(view).ok();
+        let reading = self.context.reads().lookup(call.class, Deadline::after(HISTORY_TIMEOUT), read);
+        if let Ok(Ok(Some(start))) = rt::timeout(HISTORY_TIMEOUT, Box::pin(reading)).await {
+            return Some(start);
+        }
+        let compacted = mvcc::compacted(&*member.store().engine().view()).ok()?;
+        Some(HistoryStart { compact_revision: compacted.0, unix_s: 0 })
+    }
+
     /// Requires a user only while there is a leader: without one no tokens are issued, and operators need this call
     /// most.
     async fn answer(&self, request: TopologyRequest, call: CallContext) -> Result<TopologyResponse, Status> {
@@ -153,6 +173,7 @@ impl TopologyService {
             replication: has_role.then(|| self.replicator.status()).transpose()?,
             migration_phase: replication.migration_phase().into(),
             is_migration_stalled: context.migrator().is_stalled(),
+            history_without_archive: self.history_without_archive(&call).await,
             has_read_quorum: found.has_read_quorum,
             alarms: alarms.into_iter().map(str::to_owned).collect(),
             preferred_leader_zones: context.member().placement().leader_zones.clone(),

@@ -38,6 +38,22 @@ pub fn last_changed_key(view: &dyn View) -> Result<Option<Bytes>, ReadError> {
     Ok(key)
 }
 
+/// The newest revision from which on the events have more than `bytes`. `None` unless a compaction there would remove
+/// something. Reads that many bytes.
+pub fn revision_before_bytes(view: &dyn View, bytes: u64) -> Result<Option<Revision>, ReadError> {
+    let from = EventRevision::start_of(RevisionBounds::load(view)?.oldest().next()).encode();
+    let (mut later_bytes, mut found) = (0, None);
+    try_scan(view, Column::History, Scan { from: &from, to: None, backwards: true }, &mut |rev_key, row| {
+        later_bytes += (row.len() + EVENT_BYTES) as u64;
+        if later_bytes <= bytes {
+            return Ok::<_, ReadError>(ControlFlow::Continue(()));
+        }
+        found = Some(EventRevision::decode(rev_key).ok_or_else(|| corrupt_row(Column::History, rev_key))?.main);
+        Ok(ControlFlow::Break(()))
+    })?;
+    Ok(found)
+}
+
 /// Charged per event in addition to its row, so that deletions count too.
 const EVENT_BYTES: usize = 128;
 

@@ -45,7 +45,7 @@ pub use gaps::KeyGaps;
 pub use gc::{
     GC_PROGRESS, GcStep, gc_backlog, gc_goal, gc_revision, gc_step, gc_step_until, has_gc_passed, set_gc_done,
 };
-pub use history::{HistoryChunk, history, history_of_key, last_changed_key, scan_events};
+pub use history::{HistoryChunk, history, history_of_key, last_changed_key, revision_before_bytes, scan_events};
 pub use import::import_event;
 pub use integrity::check_current::CurrentCheck;
 pub use integrity::chunk_hash::{CHUNK_HASH_FORMAT, Chunk, ChunkHash, ChunkPass, ChunkStep, HistoryPoint};

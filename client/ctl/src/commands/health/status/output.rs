@@ -92,8 +92,16 @@ fn overview(topology: &TopologyResponse) -> Vec<String> {
         ),
         format!("Survives:  {survives}"),
     ];
-    let lines = overview.into_iter().chain(replication(topology)).chain(migration(topology));
+    let lines = overview.into_iter().chain(replication(topology)).chain(migration(topology)).chain(backup(topology));
     lines.chain(roles(topology)).chain(memory(topology)).collect()
+}
+
+/// Only without an archive.
+fn backup(topology: &TopologyResponse) -> Option<String> {
+    let start = topology.history_without_archive?;
+    let time = if start.unix_s == 0 { String::new() } else { format!(" ({})", utc_text(start.unix_s * 1000)) };
+    let revision = start.compact_revision.max(1);
+    Some(format!("Backup:    none; `restore` can go back to revision {revision}{time}, from the cluster's own history"))
 }
 
 fn migration(topology: &TopologyResponse) -> Option<String> {

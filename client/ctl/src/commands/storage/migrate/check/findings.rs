@@ -14,8 +14,6 @@ const MIGRATION_FEATURE_LEVEL: u32 = 5;
 const COPY_BYTES_PER_S: u64 = 50_000_000;
 const IMPORT_KEYS_PER_S: u64 = 50_000;
 const KUBERNETES_RETENTION: Duration = Duration::from_secs(300);
-/// Of Holdfast.
-const RETENTION_DEFAULT: Duration = Duration::from_secs(3600);
 /// Holdfast has the same defaults as etcd.
 const REQUEST_BYTES_DEFAULT: u64 = 1536 << 10;
 const TXN_OPS_DEFAULT: u64 = 128;
@@ -192,15 +190,14 @@ impl Findings<'_> {
                 time.ok().filter(|time| !time.is_zero())
             }
         };
-        if source.feature_level.is_none() && (mode == "revision" || retention != Some(RETENTION_DEFAULT)) {
-            let advice = match setting {
-                Some(setting) => format!(
-                    "for etcd's setting, start the members with --auto-compaction-mode={mode} \
-                     --auto-compaction-retention={setting}"
+        if let Some(setting) = setting.filter(|setting| source.feature_level.is_none() && *setting != "0") {
+            self.warn(
+                "compaction",
+                format!(
+                    "after the cut-over, Holdfast keeps history for as long as it fits; for etcd's setting, start the \
+                     members with --auto-compaction-mode={mode} --auto-compaction-retention={setting}"
                 ),
-                None => "etcd keeps all of it by default, like Holdfast with --auto-compaction-retention=0".to_owned(),
-            };
-            self.warn("compaction", format!("after the cut-over, Holdfast keeps 1h of history by default; {advice}"));
+            );
         }
         let shortest = retention.into_iter().chain(source.is_kubernetes.then_some(KUBERNETES_RETENTION)).min();
         // The estimate is rough.

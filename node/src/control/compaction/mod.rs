@@ -1,9 +1,10 @@
 //! Removes compacted history (GC), and proposes automatic compactions.
 //!
 //! Applying the command compacts history logically. Each member then deletes the old versions in steps, at its own
-//! pace. Like etcd, the leader compacts automatically, by age (the default) or number of revisions.
+//! pace. The leader compacts automatically; `retention.rs` decides how far.
 
-use std::collections::VecDeque;
+mod retention;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use holdfast_store::mvcc;
 use holdfast_store::state::command;
 use tokio::sync::Notify;
 
+use self::retention::Retention;
 use crate::member::{AutoCompaction, Deadline, Member, RequestError};
 use crate::requests::Writes;
 
@@ -34,8 +36,9 @@ const GC_REPAIR_PAUSE_MAX: Duration = Duration::from_secs(3600);
 const UNFLUSHED_DELETIONS_MAX: u64 = 10_000;
 /// Limit of [`Compaction::wait_briefly_for_gc`], because a backup or a repair may hold GC for hours.
 const GC_BRIEF_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Samples per retention period.
-const PERIOD_SAMPLES: u32 = 10;
+/// A long history is compacted in steps, because one command removes only so many rows of the index of times.
+const STEP_REVISIONS_MIN: i64 = 100_000;
+const STEPS_MAX: i64 = 256;
 
 pub struct Compaction {
     member: Arc<Member>,
@@ -173,93 +176,49 @@ async fn flush_deletions(compaction: &Compaction) {
 }
 
 /// Proposes automatic compactions on the leader.
-pub async fn run_auto(compaction: Arc<Compaction>, retention: AutoCompaction) {
-    let (tick, keep) = match retention {
-        AutoCompaction::Off => return,
-        AutoCompaction::Revisions { keep } => (Duration::from_secs(300), Retention::Revisions(keep)),
-        AutoCompaction::Periodic { keep_ms } => {
-            let tick = Duration::from_millis(keep_ms) / PERIOD_SAMPLES;
-            (tick.max(Duration::from_millis(10)), Retention::Samples(VecDeque::new()))
-        }
-    };
-    let mut keep = keep;
-    rt::every(tick, async move || {
-        let Ok(newest) = compaction.member.revision() else { return };
-        // Followers sample too, in case they become leader.
-        let Some(upto) = keep.next_compaction(newest) else { return };
-        let member = &compaction.member;
+pub async fn run_auto(compaction: Arc<Compaction>, setting: AutoCompaction) {
+    let Some(mut retention) = Retention::of(setting) else { return };
+    let member = Arc::clone(&compaction.member);
+    loop {
+        retention.follow_migration(setting, member.replication().migration.is_some());
+        rt::sleep(rt::periodic_pause(retention.interval())).await;
         let is_off = member.switched_off(Feature::AutoCompaction).is_some() || member.check_primary().is_err();
-        if !member.replica().is_leader() || is_off {
-            return;
+        let is_proposer = member.replica().is_leader() && !is_off;
+        // Followers take samples too, in case they become leader.
+        if !is_proposer && matches!(retention, Retention::Space(_)) {
+            continue;
         }
-        match compact(&compaction, upto).await {
-            Ok(()) => match keep {
-                Retention::Revisions(_) => tracing::info!(revision = %upto, "completed auto revision compaction"),
-                Retention::Samples(_) => tracing::info!(revision = %upto, "completed auto periodic compaction"),
-            },
-            Err(error) => tracing::warn!(revision = %upto, %error, "auto compaction failed, retrying"),
-        }
-    })
-    .await;
-}
-
-enum Retention {
-    Revisions(i64),
-    /// The newest revision at each of the last ticks, oldest first.
-    Samples(VecDeque<Revision>),
-}
-
-impl Retention {
-    /// The revision to compact now.
-    fn next_compaction(&mut self, newest: Revision) -> Option<Revision> {
-        let upto = match self {
-            Retention::Revisions(keep) => Revision(newest.0 - *keep),
-            Retention::Samples(samples) => {
-                samples.push_back(newest);
-                if samples.len() <= PERIOD_SAMPLES as usize {
-                    return None;
-                }
-                samples.pop_front()?
+        let upto = match retention.next_compaction(&member).await {
+            Ok(Some(upto)) if is_proposer => upto,
+            Ok(_) => continue,
+            Err(error) => {
+                tracing::debug!(%error, "auto compaction not planned");
+                continue;
             }
         };
-        (upto > Revision::FIRST).then_some(upto)
+        match (compact(&compaction, upto).await, &mut retention) {
+            (Ok(()), Retention::Revisions(_)) => tracing::info!(revision = %upto, "completed auto revision compaction"),
+            (Ok(()), Retention::Samples { .. }) => {
+                tracing::info!(revision = %upto, "completed auto periodic compaction");
+            }
+            (Ok(()), Retention::Space(space)) => {
+                space.record_compaction();
+                tracing::info!(event = "disk", revision = %upto, "history compacted for space");
+            }
+            (Err(error), _) => tracing::warn!(revision = %upto, %error, "auto compaction failed, retrying"),
+        }
     }
 }
 
 async fn compact(compaction: &Compaction, upto: Revision) -> Result<(), RequestError> {
-    let engine = compaction.member.store().engine();
-    if mvcc::compacted(engine.view().as_ref())? >= upto {
-        return Ok(());
+    let mut compacted = mvcc::compacted(&*compaction.member.store().engine().view())?;
+    let step = ((upto.0 - compacted.0) / STEPS_MAX).max(STEP_REVISIONS_MIN);
+    while compacted < upto {
+        compacted = Revision(compacted.0.saturating_add(step)).min(upto);
+        let request = CompactionRequest { revision: compacted.0, physical: false };
+        let deadline = Deadline::after_ms(compaction.member.limits().request_deadline_ms);
+        compaction.writes.propose(command::as_internal(command::compact(request)), deadline).await?;
     }
-    let request = CompactionRequest { revision: upto.0, physical: false };
-    compaction
-        .writes
-        .propose(
-            command::as_internal(command::compact(request)),
-            Deadline::after_ms(compaction.member.limits().request_deadline_ms),
-        )
-        .await?;
     compaction.trigger_gc();
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn periodic_retention_keeps_newer_revisions() {
-        let mut keep = Retention::Samples(VecDeque::new());
-        for i in 1..=10 {
-            assert_eq!(keep.next_compaction(Revision(i * 10)), None, "the first period is not over");
-        }
-        assert_eq!(keep.next_compaction(Revision(110)), Some(Revision(10)));
-        assert_eq!(keep.next_compaction(Revision(120)), Some(Revision(20)));
-    }
-
-    #[test]
-    fn revision_retention_keeps_the_newest_revisions() {
-        assert_eq!(Retention::Revisions(100).next_compaction(Revision(90)), None);
-        assert_eq!(Retention::Revisions(100).next_compaction(Revision(150)), Some(Revision(50)));
-    }
 }
