@@ -57,6 +57,13 @@ impl Migration {
         self.source.as_ref().map(|source| source.prefix.clone()).unwrap_or_default()
     }
 
+    /// For a request with keys that do not move.
+    pub fn describe_other_keys(&self) -> String {
+        let urls = self.source.as_ref().map(|source| source.endpoints.join(",")).unwrap_or_default();
+        let (prefix, id) = (self.prefix(), self.source_cluster_id);
+        format!("keys outside the prefix \"{}\" are not here; use cluster {id:x} at {urls}", prefix.escape_ascii())
+    }
+
     pub fn has_login(&self) -> bool {
         self.login_generation != 0
     }
@@ -79,6 +86,13 @@ impl MigrationPhase {
     /// As in metrics: `cutting_over`.
     pub fn name(self) -> String {
         self.as_str_name().trim_start_matches("MIGRATION_PHASE_").to_lowercase()
+    }
+}
+
+impl SourceLogin {
+    /// Whether it must stay out of the log and the state.
+    pub fn has_secret(&self) -> bool {
+        !self.password.is_empty() || !self.private_key.is_empty()
     }
 }
 

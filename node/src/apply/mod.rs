@@ -187,6 +187,8 @@ impl Applier {
         }
         if let Some(policy) = &effects.policy {
             self.policy.update(policy.clone());
+            // Watchers of a prefix that has moved get no further event that would wake them.
+            self.hub.wake_all();
         }
         self.hub.publish(&effects.events);
         if let Some(row) = &effects.replication {

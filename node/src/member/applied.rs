@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use holdfast_base::types::{FeatureLevel, LeaseId, Revision};
+use holdfast_base::types::{FeatureLevel, KeyRange, LeaseId, Revision};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType, ResponseHeader};
 use holdfast_proto::log::{Policy, Replication};
 use holdfast_proto::v1::Switch;
@@ -103,6 +103,17 @@ impl Member {
     /// Like [`Self::check_primary`], but passing writes to the source of a migration is enough.
     pub fn check_writable(&self) -> Result<(), RequestError> {
         if self.forwards() { Ok(()) } else { self.check_primary() }
+    }
+
+    /// Fails if a cut-over has moved some of these keys to another cluster.
+    pub fn check_not_moved(&self, keys: &KeyRange) -> Result<(), RequestError> {
+        let moved = self.policy().and_then(|policy| policy::describe_move(&policy, keys));
+        moved.map_or(Ok(()), |switch| Err(RequestError::SwitchedOff { switch }))
+    }
+
+    /// Grows whenever a watcher may have lost its right to keys: by a change of users, or of the policy.
+    pub fn access_changes(&self) -> u64 {
+        self.auth_cache().changes() + self.applier.policy.changes()
     }
 
     /// The switch of a feature, if it is off.

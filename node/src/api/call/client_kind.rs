@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use holdfast_proto::metadata::DETAIL;
+use holdfast_proto::metadata::{CLIENT_API_VERSION, DETAIL, MIGRATION_API_VERSION};
 use http::{HeaderMap, HeaderValue};
 use tonic::Status;
 
@@ -20,10 +20,15 @@ pub enum ClientKind {
     Go,
     /// May have only this endpoint, or repeat nothing. So its calls wait for the member to recover.
     Other,
+    /// The same for another cluster that takes over keys of this one. It reads them behind its own fence too.
+    Migration,
 }
 
 impl ClientKind {
     pub fn of(request: &HeaderMap) -> Self {
+        if request.get(CLIENT_API_VERSION).is_some_and(|version| version == MIGRATION_API_VERSION) {
+            return Self::Migration;
+        }
         // An application may put its own name in front.
         let agent = request.get(http::header::USER_AGENT).and_then(|agent| agent.to_str().ok());
         if agent.is_some_and(|agent| agent.contains("grpc-go/")) { Self::Go } else { Self::Other }
@@ -33,7 +38,7 @@ impl ClientKind {
     pub fn hold_max(self) -> Duration {
         match self {
             Self::Go => GO_HOLD_MAX,
-            Self::Other => Duration::MAX,
+            Self::Other | Self::Migration => Duration::MAX,
         }
     }
 

@@ -1,18 +1,21 @@
 //! Rejects calls that only a primary answers. For writes, apply decides (`state/replication/`).
+//! During and after a split, also reads of the keys that the other cluster has.
 
 use std::time::Duration;
 
 use holdfast_base::env::mutant_active;
 use holdfast_base::rt;
-use holdfast_base::types::RequestClass;
+use holdfast_base::types::{KeyRange, RequestClass};
 use holdfast_proto::log::Replication;
 use holdfast_proto::metadata::PRIMARY;
 use holdfast_proto::v1::MigrationPhase;
+use holdfast_store::auth::{Caller, RequiredAccess};
+use holdfast_store::policy::is_within_prefix;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 use super::{ApiContext, CallContext};
-use crate::api::grpc_status;
+use crate::api::{ClientKind, grpc_status};
 
 /// After a change of roles, while balancers and names may still lead here, clients are to repeat their calls. Later
 /// that would only hide the reason, because the text must be replaced for etcd's Go client (`client_kind.rs`).
@@ -115,6 +118,38 @@ impl ApiContext {
             true => grpc_status::lagging(),
             false => grpc_status::as_not_proposed(grpc_status::seeding()),
         })
+    }
+
+    /// Fails if a split leaves some of the keys to another cluster, and names that. Call it after the read's barrier.
+    pub fn check_keys_are_here(
+        &self,
+        client: ClientKind,
+        caller: &Caller,
+        needs: impl FnOnce() -> Vec<RequiredAccess>,
+    ) -> Result<(), Status> {
+        if client == ClientKind::Migration
+            || (self.member().policy().is_none() && self.member().check_primary().is_ok())
+        {
+            return Ok(());
+        }
+        let needs = needs();
+        let Some(rejection) = needs.iter().filter_map(RequiredAccess::keys).find_map(|keys| self.reject_by_split(keys))
+        else {
+            return Ok(());
+        };
+        // Only a caller who may read the keys learns where they are.
+        self.authenticator().authorize_locally(caller, &needs).and(Err(rejection))
+    }
+
+    /// The error for a read of these keys, if another cluster has some of them.
+    pub fn reject_by_split(&self, keys: &KeyRange) -> Option<Status> {
+        if let Err(moved) = self.member().check_not_moved(keys) {
+            return Some(moved.into());
+        }
+        let replication = self.member().replication();
+        let row = replication.migration.as_ref().filter(|_| replication.is_migrating())?;
+        let is_outside = !row.prefix().is_empty() && !is_within_prefix(keys, &row.prefix());
+        is_outside.then(|| grpc_status::with_detail(&grpc_status::migration_rejected(), &row.describe_other_keys()))
     }
 
     /// Why a cluster that is [`holdfast_base::types::Condition::Detached`] serves no watch.

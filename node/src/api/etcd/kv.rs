@@ -130,6 +130,12 @@ impl KvService {
             (false, true) => self.context.key_barrier(&call).await?,
             (false, false) => Box::pin(self.context.range_barrier(kind(), &call)).await?,
         }
+        let needs = || auth::required_access(KeyRequest::Range(&request));
+        if let Err(rejection) = context.check_keys_are_here(call.client_kind, &call.caller, needs)
+            && !(is_cheap && Box::pin(context.migrator().is_probe_of_missing_key(&request.key, call.deadline)).await)
+        {
+            return Err(rejection);
+        }
         let (start_by, class, state_id) = (call.deadline, call.class, context.member().store().installs());
         if is_cheap {
             self.context.check_debt(&tenants, &call)?;
@@ -269,6 +275,7 @@ impl KvService {
         } else {
             self.context.range_barrier(None, &call).await?;
         }
+        self.context.check_keys_are_here(call.client_kind, &call.caller, needs)?;
         let (context, class, start_by) = (self.context.clone(), call.class, call.deadline);
         let read = move |view: &CountedView<'_>| {
             context.check_keys_visible()?;

@@ -96,7 +96,8 @@ impl RangeStreamReader {
         } else {
             self.context.key_barrier(&self.call).await?;
         }
-        self.context.check_keys_visible()
+        self.context.check_keys_visible()?;
+        self.context.check_keys_are_here(self.call.client_kind, &self.call.caller, needs)
     }
 
     /// Reads from this member's state until that is damaged, and the rest from an upstream.

@@ -131,6 +131,13 @@ impl InspectService {
             if scope.keys.as_ref().is_some_and(|keys| readable.parts_of(keys).next().is_none()) {
                 return Err(grpc_status::permission_denied());
             }
+            // A wider scope shows what this cluster stores, so its first key decides.
+            let first_key = |keys: &KeyRange| KeyRange { start: keys.start.clone(), end: RangeEnd::Single };
+            let prefix = own_context.member().replication().migration.as_ref().map(|row| row.prefix());
+            let narrow = scope.keys.as_ref().filter(|keys| prefix.is_none_or(|prefix| !keys.contains(&prefix)));
+            if let Some(rejection) = narrow.and_then(|keys| own_context.reject_by_split(&first_key(keys))) {
+                return Err(rejection);
+            }
             tenants.count_response_if_ok(read(view, &readable)?, |answer| convert(answer, view))
         };
         match is_root {

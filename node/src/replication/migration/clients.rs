@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_base::rt;
+use holdfast_proto::metadata::MIGRATION_API_VERSION;
 use holdfast_proto::v1::SourceClients;
 
-use super::source::{CLIENT_API_VERSION, Source};
+use super::source::Source;
 use super::{MigrationError, Migrator};
 use crate::net;
 
@@ -58,7 +59,7 @@ async fn look_at(source: &Source, endpoint: &str) -> SourceClients {
 
 fn parse(page: &str) -> Result<Sample, String> {
     let (mut sample, mut has_calls) = (Sample::default(), false);
-    let own_label = format!("client_api_version=\"{CLIENT_API_VERSION}\"");
+    let own_label = format!("client_api_version=\"{MIGRATION_API_VERSION}\"");
     for line in page.lines() {
         let Some(((name, labels), value)) = line
             .rsplit_once(' ')

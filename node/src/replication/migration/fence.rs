@@ -19,7 +19,10 @@ use tonic::Status;
 
 use super::MigrationError;
 use super::source::Source;
-use crate::member::Deadline;
+use crate::member::{Deadline, Member, RequestError};
+
+/// As the source demands of a switch.
+const REASON_BYTES_MAX: usize = 512;
 
 /// Whether the source has rejected a write with a fence. Also true for a real alarm.
 pub(super) fn is_rejection(status: &Status) -> bool {
@@ -38,11 +41,23 @@ async fn set(source: &Arc<Source>, id: u64, is_raised: bool, deadline: Deadline)
         feature: Feature::PrefixWrites.into(),
         tenant: Some(Tenant { tenant: Some(tenant::Tenant::Prefix(prefix)) }),
         author: "migrate cutover".to_owned(),
-        reason: "moved to another cluster".to_owned(),
+        reason: describe_destination(&source.member)?,
         id,
         ..Switch::default()
     };
     source.read(SetSwitchRequest { switch: Some(switch), is_on: !is_raised }, deadline).await.map(drop)
+}
+
+/// For the source's clients: this cluster, with as many of its URLs as fit.
+fn describe_destination(member: &Member) -> Result<String, RequestError> {
+    let members = member.applied_members()?.with_data().members;
+    let (mut text, mut separator) = (format!("moved to cluster {:x}", member.peers().cluster().0), " at ");
+    for url in members.iter().flat_map(|entry| &entry.member.client_urls) {
+        if text.len() + separator.len() + url.len() <= REASON_BYTES_MAX {
+            text.extend([std::mem::replace(&mut separator, ","), url]);
+        }
+    }
+    Ok(text)
 }
 
 /// The IDs of all fences of keys that move, also those of other clusters.

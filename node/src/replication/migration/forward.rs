@@ -7,12 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::{FutureExt as _, stream};
 use holdfast_base::env::mutant_active;
 use holdfast_base::rt;
 use holdfast_base::types::{LeaseId, Revision};
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
-use holdfast_proto::etcdserverpb::{CompactionRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, ResponseHeader};
+use holdfast_proto::etcdserverpb::{
+    CompactionRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, RangeRequest, ResponseHeader,
+};
 use holdfast_proto::log::Command;
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::migration_change::Change;
@@ -61,6 +64,16 @@ impl Migrator {
         self.while_forwarding(renewing).await
     }
 
+    /// Whether a read of this key outside the prefix is only a probe, and the source lacks the key too. Checks of
+    /// health read `health` or `/registry/health`, and Kubernetes gets the revision from its prefix without the slash.
+    pub async fn is_probe_of_missing_key(&self, key: &Bytes, deadline: Deadline) -> bool {
+        let is_health = key.rsplit(|byte| *byte == b'/').next() == Some(b"health");
+        let is_probe = is_health || self.row().prefix().strip_suffix(b"/") == Some(key);
+        let request = RangeRequest { key: key.clone(), count_only: true, ..RangeRequest::default() };
+        let counting = async { self.source().await?.read(request, deadline).await };
+        is_probe && self.member().forwards() && counting.await.is_ok_and(|response| response.count == 0)
+    }
+
     /// Whether the lease has keys outside the prefix. Their permissions cannot be checked here.
     async fn stays_at_source(
         &self,
@@ -92,9 +105,7 @@ impl Migrator {
                 (need, _) => need.keys().is_some_and(|keys| !is_within_prefix(keys, prefix)),
             };
             if is_outside {
-                let prefix = prefix.escape_ascii();
-                let text = format!("the request or its lease has keys outside the prefix \"{prefix}\"; use the source");
-                return Err(MigrationError::Rejected(text));
+                return Err(MigrationError::Rejected(self.row().describe_other_keys()));
             }
         }
         Ok(())

@@ -20,7 +20,7 @@ use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::{self as pb, RangeRequest, ResponseHeader};
-use holdfast_proto::metadata::{NOT_PROPOSED, REQUIRE_LEADER};
+use holdfast_proto::metadata::{CLIENT_API_VERSION, MIGRATION_API_VERSION, NOT_PROPOSED, REQUIRE_LEADER};
 use holdfast_proto::mvccpb::KeyValue;
 use holdfast_proto::v1::policy_client::PolicyClient;
 use holdfast_proto::v1::{self, MigrationPhase, MigrationSource, SourceLogin};
@@ -34,8 +34,6 @@ use super::{MigrationError, read_state};
 use crate::member::{Deadline, Member, RequestError, with_timeout};
 use crate::net::{self, Channel, Dialer, NotConnected, Traffic};
 
-/// The label of this cluster's calls in etcd's metrics.
-pub(super) const CLIENT_API_VERSION: &str = "holdfast";
 pub(super) const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Includes the hash of a password.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -122,7 +120,7 @@ impl Connection {
     pub fn request<Q>(&self, mut request: Request<Q>) -> Request<Q> {
         let metadata = request.metadata_mut();
         metadata.insert(REQUIRE_LEADER, MetadataValue::from_static("true"));
-        metadata.insert("client-api-version", MetadataValue::from_static(CLIENT_API_VERSION));
+        metadata.insert(CLIENT_API_VERSION, MetadataValue::from_static(MIGRATION_API_VERSION));
         self.token.clone().map(|token| metadata.insert("token", token));
         request
     }
@@ -232,7 +230,7 @@ impl Anchor {
 type Recent<T> = Mutex<Option<(T, rt::Instant)>>;
 
 pub(super) struct Source {
-    member: Arc<Member>,
+    pub member: Arc<Member>,
     pub settings: MigrationSource,
     login: SourceLogin,
     /// 0 if any is accepted.

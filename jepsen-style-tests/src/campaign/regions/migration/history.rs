@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use holdfast_base::rt;
+use holdfast_base::types::KeyRange;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
@@ -91,8 +92,10 @@ impl<'a> History<'a> {
     async fn watch(&self) -> Option<()> {
         let next = |(first, events): &(i64, Vec<KeyValue>)| events.last().map_or(*first, |kv| kv.mod_revision + 1);
         let start_revision = self.watched.borrow().last().map(next)?;
-        let zero = Bytes::from_static(b"\0");
-        let create = WatchCreateRequest { key: zero.clone(), range_end: zero, start_revision, ..Default::default() };
+        let (zero, prefix) = (Bytes::from_static(b"\0"), self.migration.source.prefix.clone());
+        let (key, range_end) =
+            if prefix.is_empty() { (zero.clone(), zero) } else { KeyRange::of_prefix(prefix).into_wire() };
+        let create = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let requests = stream::iter([request]).chain(stream::pending());
         let mut responses = WatchClient::new(self.migration.channel(TARGET)).watch(requests).await.ok()?.into_inner();

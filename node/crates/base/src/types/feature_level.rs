@@ -40,6 +40,12 @@ impl FeatureLevel {
     pub const PEER_PROOFS: Self = Self(6);
     /// A new cluster gets its level before it serves, also if an initial member has not started.
     pub const INITIAL_LEVEL: Self = Self(6);
+    /// Keeps the login of a migration out of the log and the state.
+    pub const KEPT_LOGINS: Self = Self(6);
+    /// Gives a delayed secondary the newest users of its primary.
+    pub const NEWEST_USERS: Self = Self(6);
+    /// Rejects commands that read a prefix which has moved to another cluster.
+    pub const MOVED_READS: Self = Self(6);
     /// The highest level that this version supports. Levels are listed in docs/internals/formats.md.
     pub const SUPPORTED: Self = Self(6);
 }

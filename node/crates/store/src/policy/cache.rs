@@ -1,7 +1,7 @@
 //! Caches the policy, which every request needs.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use holdfast_proto::log::Policy;
 use parking_lot::Mutex;
@@ -12,6 +12,7 @@ pub struct PolicyCache {
     /// Lets requests skip the lock in clusters without a policy.
     is_set: AtomicBool,
     policy: Mutex<Arc<Policy>>,
+    changes: AtomicU64,
 }
 
 impl PolicyCache {
@@ -25,6 +26,12 @@ impl PolicyCache {
         let is_set = policy != Policy::default();
         *self.policy.lock() = Arc::new(policy);
         self.is_set.store(is_set, Ordering::Release);
+        self.changes.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Grows with each update.
+    pub fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
     }
 
     /// `None` if there is no limit, and everything is on.

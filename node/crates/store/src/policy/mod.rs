@@ -101,7 +101,7 @@ pub fn is_within_prefix(keys: &KeyRange, prefix: &Bytes) -> bool {
     keys.start.starts_with(prefix) && (end.is_empty() || !keys.contains(&end))
 }
 
-pub(crate) fn overlaps_prefix(keys: &KeyRange, prefix: &[u8]) -> bool {
+pub fn overlaps_prefix(keys: &KeyRange, prefix: &[u8]) -> bool {
     keys.start.starts_with(prefix) || keys.contains(prefix)
 }
 
@@ -116,6 +116,17 @@ pub fn fences(policy: &Policy) -> impl Iterator<Item = (&Switch, &Bytes)> {
         TenantKind::Prefix(prefix) if switch.feature() == Feature::PrefixWrites => Some((switch, prefix)),
         _ => None,
     })
+}
+
+/// The switches with which a cut-over has moved their prefixes to other clusters. An operator's switch has no ID.
+pub fn moved_prefixes(policy: &Policy) -> impl Iterator<Item = (&Switch, &Bytes)> {
+    fences(policy).filter(|(switch, _)| switch.id != 0)
+}
+
+/// Where some of these keys are now, if they have moved.
+pub fn describe_move(policy: &Policy, keys: &KeyRange) -> Option<String> {
+    let (switch, prefix) = moved_prefixes(policy).find(|(_, prefix)| overlaps_prefix(keys, prefix))?;
+    Some(format!("reads of prefix {}, by {}: {}", prefix.escape_ascii(), switch.author, switch.reason))
 }
 
 /// One that keeps the lease from ending, because that would delete a key of its prefix.

@@ -329,6 +329,7 @@ impl<'v> ApplyRun<'v> {
     fn answer(&mut self, log_id: LogId, command: &Command, request: &Request) -> Result<Answer, CommandError> {
         self.alarms.check_alarms(request)?;
         tenants::check_fence(&self.overlay, &self.policy, request)?;
+        tenants::check_moved_reads(&self.overlay, &self.policy, request, command.guard.as_ref())?;
         command::check_values(request, &command.value_checksums)?;
         if let Some(guard) = command.guard.as_ref().filter(|_| !mutant_active!(GuardIgnored)) {
             fencing::check(&self.overlay, guard)?;

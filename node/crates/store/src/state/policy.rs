@@ -1,17 +1,17 @@
 //! Changes limits and switches, and enforces the limits of storage and the fence of a prefix. `policy/` has the rows.
 
-use holdfast_base::types::{LeaseId, Revision};
+use holdfast_base::types::{FeatureLevel, LeaseId, Revision};
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::policy_change::Change;
 use holdfast_proto::log::rejection::Reason;
-use holdfast_proto::log::{LimitChange, Policy, PolicyChange};
+use holdfast_proto::log::{Guard, LimitChange, Policy, PolicyChange};
 use holdfast_proto::v1::{Limit, SetSwitchRequest, Switch};
 
 use super::command::error::CommandError;
 use crate::auth::{self, RequiredAccess};
 use crate::mvcc::{Event, Overlay, RevisionBounds};
 use crate::policy::{self, Usage, counts_key, describe_tenant, tenant_of};
-use crate::storage::View;
+use crate::storage::{View, feature_level};
 
 /// Limits, and as many switches. Every request is compared with all.
 const ENTRIES_MAX: usize = 256;
@@ -101,6 +101,23 @@ pub(super) fn check_fence(view: &dyn View, policy: &Policy, request: &Request) -
         }),
     };
     fence.map_or(Ok(()), |switch| Err(CommandError::rejected(Reason::SwitchedOff, policy::describe_switch(switch))))
+}
+
+/// Rejects a command whose comparisons, ranges or guard would read the old values of a prefix that has moved.
+pub(super) fn check_moved_reads(
+    view: &dyn View,
+    policy: &Policy,
+    request: &Request,
+    guard: Option<&Guard>,
+) -> Result<(), CommandError> {
+    if policy::moved_prefixes(policy).next().is_none() || feature_level(view)? < FeatureLevel::MOVED_READS {
+        return Ok(());
+    }
+    let needs = auth::required_access_of_command(request, guard);
+    match needs.iter().filter_map(RequiredAccess::keys).find_map(|keys| policy::describe_move(policy, keys)) {
+        Some(moved) => Err(CommandError::rejected(Reason::SwitchedOff, moved)),
+        None => Ok(()),
+    }
 }
 
 /// Counts the events of one command. Rejects it if it makes a tenant's keys or bytes grow beyond their limit.

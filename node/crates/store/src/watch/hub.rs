@@ -155,6 +155,12 @@ impl WatchHub {
         to_wake.iter().for_each(|queues| queues.wake());
     }
 
+    /// Makes all streams check whether their watchers may go on.
+    pub fn wake_all(&self) {
+        let to_wake: Vec<Arc<StreamQueues>> = self.registry.lock().streams.values().cloned().collect();
+        to_wake.iter().for_each(|queues| queues.wake());
+    }
+
     /// The newest revision available to watchers.
     pub fn published(&self) -> Revision {
         Revision(self.published.load(Ordering::Acquire))

@@ -20,6 +20,7 @@ use tonic::{Code, Status};
 
 use super::WatchService;
 use super::requests::{NextRequest, Requests};
+use crate::api::ClientKind;
 use crate::api::call::{ApiContext, RpcMethod, StreamCaller, requires_leader};
 use crate::api::grpc_status::{self, OrStatus as _};
 use crate::member::Deadline;
@@ -48,15 +49,16 @@ pub(super) struct Session {
     rpc: RpcMethod,
     epoch: rt::Instant,
     stream_caller: StreamCaller,
-    /// Watchers to authorize again when users or roles change.
+    /// Watchers to authorize again when users, roles or switches change.
     authorized_watches: BTreeMap<i64, AuthorizedWatch>,
-    /// Auth changes at the last check. `None` if another member made that check.
+    /// Such changes at the last check. `None` if another member made that check.
     checked_auth_changes: Option<u64>,
     /// `None` only while another thread uses them.
     watchers: Option<WatchStream>,
     woken: Arc<Notify>,
     /// Set if the client requires a leader.
     requires_leader: bool,
+    client_kind: ClientKind,
 }
 
 #[derive(Clone)]
@@ -93,10 +95,11 @@ impl Session {
             epoch: service.epoch,
             stream_caller,
             authorized_watches: BTreeMap::new(),
-            checked_auth_changes: Some(context.member().auth_cache().changes()),
+            checked_auth_changes: Some(context.member().access_changes()),
             watchers: Some(watchers),
             woken,
             requires_leader: requires_leader(metadata),
+            client_kind: ClientKind::of(metadata.as_ref()),
         }
     }
 
@@ -251,20 +254,21 @@ impl Session {
     fn admit(&self, request: &WatchRequest, caller: &Caller) -> Result<Option<Duration>, Status> {
         let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return Ok(None) };
         let context = &self.context;
+        let needs = || auth::required_access(KeyRequest::Watch(&watched_range(create)));
+        context.check_keys_are_here(self.client_kind, caller, needs)?;
         if let Some(switch) = context.member().switched_off(Feature::WatchHistory)
             && (1..context.member().revision()?.0 - RECENT_REVISIONS).contains(&create.start_revision)
         {
             return Err(context.admission().reject_by_switch(&switch, Priority::P2).into());
         }
-        let tenants = context
-            .admission()
-            .find_tenants(caller, || auth::required_access(KeyRequest::Watch(&watched_range(create))));
+        let tenants = context.admission().find_tenants(caller, needs);
         Ok(tenants.map_err(|error| context.admission().count_rejection(error, Priority::P1))?.reserve())
     }
 
-    /// Cancels watchers that lost read permission. Events after the change have not been sent yet.
+    /// Cancels watchers that lost read permission, or whose keys have moved. Events after the change have not been
+    /// sent yet.
     async fn recheck_access(&mut self) -> Result<Option<Revoked>, Status> {
-        let changes = Some(self.context.member().auth_cache().changes());
+        let changes = Some(self.context.member().access_changes());
         if changes == self.checked_auth_changes {
             return Ok(None);
         }
@@ -287,7 +291,11 @@ impl Session {
                 may_be_stale = false;
             }
             let rejected = match self.stream_caller.reauthorize(&caller, &needs) {
-                Ok(()) => continue,
+                Ok(()) if self.client_kind == ClientKind::Migration => continue,
+                Ok(()) => match self.context.reject_by_split(&keys) {
+                    Some(moved) => moved,
+                    None => continue,
+                },
                 Err(status) if grpc_status::is_auth_failure(&status) => status,
                 Err(unreadable) => return Err(unreadable),
             };
