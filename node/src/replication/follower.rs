@@ -23,9 +23,9 @@ use crate::archive::ArchiveError;
 use crate::member::{Deadline, Member};
 
 /// As often as a primary uploads.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// For one step of the source. It grows while steps fail, because one may have to list a whole archive.
-const STEP_TIMEOUTS: rt::Backoff = rt::Backoff::new(Duration::from_secs(5), Duration::from_secs(600));
+pub(super) const STEP_TIMEOUTS: rt::Backoff = rt::Backoff::new(Duration::from_secs(5), Duration::from_secs(600));
 /// Each attempt may download a base.
 const SEED_BACKOFF: rt::Backoff = rt::Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
 /// A failure is reported, and a gap is one, if it lasts this long. A store may list a new object late.

@@ -4,6 +4,7 @@
 //! ```text
 //!   follower.rs      a secondary's leader, every 0.5 s   proposes what its source has
 //!   archive_source.rs                                    that source: the primary's log, its bases, the next primary
+//!   lookahead.rs     the same, if it has a delay         proposes the primary's newest users
 //!   comparison.rs    a secondary's leader, every 10 s    compares its keys with each new base
 //!   records.rs       any leader, every 2 s               records promotions in archives, and finds a forced one
 //!   switch.rs        the member that an operator calls   demotion and promotion
@@ -14,6 +15,7 @@
 mod archive_source;
 mod comparison;
 mod follower;
+mod lookahead;
 mod lost_writes;
 mod migration;
 mod records;
@@ -97,6 +99,8 @@ impl Replicator {
         if !replicator.member().is_witness() {
             replicator.member().applier().role.set_in_doubt(replicator.own_archive().is_some());
             halt.supervise("follower", follower::run(Arc::clone(&replicator)));
+            halt.supervise("lookahead", lookahead::run(Arc::clone(&replicator)));
+            halt.supervise("migration-login", Arc::clone(replicator.migrator()).keep_login());
             halt.supervise("base-comparison", comparison::run(Arc::clone(&replicator)));
             halt.supervise("epoch-records", records::run(Arc::clone(&replicator)));
         }

@@ -7,6 +7,7 @@ use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
 use holdfast_client::proto::metadata::PRIMARY;
 use holdfast_client::proto::v1::promote_request::Force;
 use holdfast_client::proto::v1::replication_status::Role;
+use holdfast_client::{Client, Login, Options};
 use holdfast_jepsen::testbed::process::WAIT_TIMEOUT;
 
 use super::fixture::{Region, pair};
@@ -94,6 +95,32 @@ async fn delayed_secondary_is_promoted_at_a_time_before_a_mistake() {
     expect(&west.ctl(&format!("{FORCE} --at {good_time}")), 0, &[]);
     assert_eq!(west.keys("precious").await.len(), 1);
     assert_eq!(west.lost_writes("").await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delayed_secondary_admits_only_those_whom_its_primary_admits_now() {
+    const READ: &str = "get precious --consistency s";
+    let east = Region::primary(Store::new(), 1).await;
+    let west = Region::empty("west", Store::new(), 1);
+    expect(&west.ctl(&format!("init --timeout=60s --follow {} --follow-delay 1h", east.store.location.url)), 0, &[]);
+    east.put("precious", "value").await;
+    let good_time = next_second().await;
+    for words in ["del precious", "user add root:old", "user grant-role root root", "auth enable"] {
+        expect(&east.ctl(words), 0, &[]);
+    }
+    west.wait_ctl(READ, 1, "user name is empty").await;
+    expect(&west.ctl(&format!("{FORCE} --at latest")), 1, &["user name is empty"]);
+    expect(&west.ctl(&format!("--user=root:old {READ}")), 0, &[]);
+    let login = Some(Login { user: "root".into(), password: "old".into() });
+    let root = Client::connect(east.cluster.endpoints(), Options { login, ..Options::default() }).unwrap();
+    root.user_change_password("root", "new").await.unwrap();
+    west.wait_ctl(&format!("--user=root:old {READ}"), 1, "authentication failed").await;
+
+    let promote = format!("--user=root:new {FORCE} --at {good_time} --revision");
+    expect(&west.ctl(&format!("{promote} {}", i64::MAX)), 1, &["too high"]);
+    expect(&west.ctl(&format!("{promote} {}", 1_i64 << 50)), 0, &[&format!("Continues at:  revision {}", 1_i64 << 50)]);
+    expect(&west.ctl("--user=root:new get precious"), 0, &["value"]);
+    expect(&west.ctl("get precious"), 1, &["user name is empty"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -151,6 +151,8 @@ pub(super) struct ApplyRun<'v> {
     /// The primary's, while its entries are applied.
     pub alarms: Alarms,
     pub auth: AuthState,
+    /// Set while the entries of a primary are applied with other users than clients have.
+    pub uses_delayed_users: bool,
     pub policy: Policy,
     pub replication: Replication,
     pub role: EntryRole,
@@ -181,6 +183,7 @@ impl<'v> ApplyRun<'v> {
             leader_unix_ms: meta::leader_unix_ms(view)?,
             alarms: Alarms::load(view)?,
             auth: AuthState::load(view)?,
+            uses_delayed_users: false,
             policy: policy::load(view)?,
             role: if replication.is_primary() { EntryRole::Primary } else { EntryRole::Secondary },
             replication,
@@ -302,7 +305,8 @@ impl<'v> ApplyRun<'v> {
         // Authorize first, so that errors reveal nothing to unauthorized callers.
         if self.auth.is_enabled {
             let needs = auth::required_access_of_command(request, command.guard.as_ref());
-            users::check_access(&self.overlay, &self.auth, &Caller::from_wire(command.caller.as_ref()), &needs)?;
+            let caller = Caller::from_wire(command.caller.as_ref());
+            users::check_access(&self.view_of_users(), &self.auth, &caller, &needs)?;
         }
         self.check_role(request)?;
         let mut keyed = KeyedWrite::of(&self.overlay, command)?;
@@ -424,13 +428,10 @@ impl<'v> ApplyRun<'v> {
     }
 
     fn change_auth(&mut self, request: &AuthChange) -> Result<AuthChanged, CommandError> {
-        let mut state = self.auth.clone();
         let header = self.header();
-        let changed = users::change(&mut self.overlay, &mut state, header, request)?;
-        self.auth = state;
-        self.effects.auth = Some(self.auth.clone());
+        let changed = self.change_users(|overlay, state| users::change(overlay, state, header, request))?;
         if let Some(Change::UserDelete(deleted)) = &request.change {
-            self.effects.deleted_users.push(deleted.name.clone());
+            self.record_deleted_users([deleted.name.clone()]);
         }
         Ok(changed)
     }

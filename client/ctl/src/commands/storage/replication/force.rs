@@ -118,6 +118,7 @@ fn consequences(status: &ReplicationStatus, preview: &ReplicationStatus, at_unix
     );
     if status.delay_ms > 0 {
         lines.push("                 also any cluster that has become the primary within the delay".to_owned());
+        lines.push("  Users:         the newest ones of the primary, whatever the time".to_owned());
     }
     if status.comparison.is_some_and(|comparison| !comparison.is_equal) {
         lines.push("WARNING: its keys differ from those of the primary; a restore of the archive may be better".into());

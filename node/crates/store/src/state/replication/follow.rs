@@ -37,7 +37,7 @@ impl ApplyRun<'_> {
         let source_alarms = Alarms::from_wire(self.replication.position().map_or(&[], |position| &position.alarms));
         let own = (std::mem::replace(&mut self.alarms, source_alarms), self.stamp_unix_ms, self.is_awaited);
         (self.role, self.is_awaited) = (EntryRole::Followed, false);
-        let followed = self.follow_entries(follow);
+        let followed = self.with_followed_users(|run| run.follow_entries(follow));
         self.following().position.get_or_insert_default().alarms = self.alarms.to_wire();
         (self.alarms, self.stamp_unix_ms, self.is_awaited) = own;
         self.reads.begin_response(ResponseUse { is_awaited: self.is_awaited, is_stored: false });
@@ -50,6 +50,7 @@ impl ApplyRun<'_> {
             Err(CommandError::Rejected(_)) if self.replication.index() > follow.after_index => {}
             followed => followed?,
         }
+        self.end_delay_of_users_if_reached()?;
         let progress = self.following().progress.get_or_insert_default();
         progress.source_revision = progress.source_revision.max(follow.source_revision);
         progress.problem.clear();

@@ -24,6 +24,7 @@ use holdfast_proto::mvccpb::KeyValue;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
+use super::newest_users::FollowedView;
 use super::{EntryRole, LOGIN_ROW, load, reject};
 use crate::auth::{self, AuthState, TokenKeys};
 use crate::mvcc::{self, AsOf, EventKind, EventRevision, ReadError, RevisionBounds};
@@ -55,6 +56,7 @@ const ROW_RANGES: [RowRange; 7] = [
 /// The next command for the state `own`. `base` must have no garbage, and `at_base` is its [`super::follower_of`].
 /// The first command has no content, and stops all other changes.
 pub fn next_import(own: &dyn View, base: &dyn View, at_base: &Replication) -> Result<Import, ReadError> {
+    let own = &FollowedView::new(own)?;
     let (row, base_index) = (load(own)?, meta::applied(base)?.unwrap_or_default().index);
     let mut import = Import { after_index: row.index(), ..Import::default() };
     let mut seeding = match row.seeding().cloned() {
@@ -141,6 +143,8 @@ fn different_rows(
     if let Some(end) = &own_end {
         wanted.retain(|key, _| key < end);
     }
+    // A state that has never had a user lacks this row, which marks the delayed users.
+    present.retain(|key, _| column != Column::Auth || wanted.contains_key(key) || key != auth_state_key());
     wanted.retain(|key, value| present.remove(key).as_ref() != Some(value));
     let changes = wanted.into_iter().map(|(key, value)| (key, Some(value)));
     let changes = changes.chain(present.into_keys().map(|key| (key, None)));
@@ -149,6 +153,10 @@ fn different_rows(
     seeding.next_range += u32::from(next_key.is_none());
     seeding.next_key = next_key.unwrap_or_default();
     Ok(rows)
+}
+
+fn auth_state_key() -> &'static [u8] {
+    auth::state_row(&AuthState::default()).0
 }
 
 type Rows = std::collections::BTreeMap<Bytes, Bytes>;
@@ -206,18 +214,23 @@ impl ApplyRun<'_> {
             mvcc::import_event(&mut self.overlay, rev, kind, kv, author)?;
             self.revision_bounds.revision = rev.main;
         }
+        let is_delayed = FollowedView::new(&self.overlay)?.is_delayed;
         for Row { range, key, value } in &import.rows {
             let (column, ..) = *ROW_RANGES.get(*range as usize).ok_or(CommandError::Unknown)?;
+            let key = FollowedView::stored_key(is_delayed, column, key);
             match value {
                 _ if self.machine.is_witness && column != Column::Auth => {}
-                Some(value) => self.overlay.put(column, key.clone(), Bytes::copy_from_slice(value)),
+                Some(value) => self.overlay.put(column, key, Bytes::copy_from_slice(value)),
                 None if mutant_active!(ImportKeepsRows) => {}
-                None => self.overlay.delete(column, key.clone()),
+                None => self.overlay.delete(column, key),
             }
         }
         (self.auth, self.policy) = (AuthState::load(&self.overlay)?, policy::load(&self.overlay)?);
         self.following().seeding.clone_from(&import.seeding);
-        import.end.iter().for_each(|end| self.end_import(end));
+        if let Some(end) = &import.end {
+            self.end_import(end);
+            self.end_delay_of_users_if_reached()?;
+        }
         Ok(())
     }
 
@@ -238,6 +251,7 @@ impl ApplyRun<'_> {
 
 /// The hash of all that is equal on a primary and on a secondary at the same entry. Reads the whole state.
 pub fn hash_replicated(view: &dyn View) -> Result<[u8; 32], ReadError> {
+    let view = &FollowedView::new(view)?;
     let mut hasher = Sha256::new();
     let mut add = |part: &[u8]| hasher.update([&(part.len() as u64).to_le_bytes(), part].concat());
     let (bounds, auth) = (RevisionBounds::load(view)?, AuthState::load(view)?);

@@ -255,9 +255,8 @@ impl ApplyRun<'_> {
 
     /// Returns their version.
     fn replace_users(&mut self, source: &Users) -> Result<u64, CommandError> {
-        let deleted = users::replace(&mut self.overlay, &mut self.auth, source)?;
-        self.effects.deleted_users.extend(deleted);
-        self.effects.auth = Some(self.auth.clone());
+        let deleted = self.change_users(|overlay, state| users::replace(overlay, state, source))?;
+        self.record_deleted_users(deleted);
         Ok(source.version)
     }
 }

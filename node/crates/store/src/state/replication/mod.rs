@@ -13,6 +13,7 @@
 //!   demoted one go back (`roles.rs`).
 //! - A forced promotion forks the history, and jumps the revision. A cluster that is beyond the fork is superseded.
 //! - A secondary crosses a gap in the log by importing the difference to a later base (`import.rs`).
+//! - The clients of a delayed secondary have the primary's newest users (`newest_users.rs`).
 //! - While a primary moves in from another store, it executes no writes either (`migration.rs`).
 //!
 //! A secondary has its own log position, members, alarms and keys of tokens. All other rows are the primary's.
@@ -20,6 +21,7 @@
 mod follow;
 mod import;
 mod migration;
+mod newest_users;
 mod roles;
 #[cfg(test)]
 mod tests;
@@ -38,6 +40,7 @@ pub use self::follow::members_of;
 pub use self::import::{hash_replicated, next_import};
 pub(super) use self::migration::LOGIN_ROW;
 pub use self::migration::migration_login;
+pub use self::newest_users::Lookahead;
 use super::alarm::Alarms;
 use super::command::error::CommandError;
 use super::machine::ApplyRun;
@@ -164,6 +167,7 @@ impl ApplyRun<'_> {
             }
             Change::Promote(promote) => self.promote(log_id, promote)?,
             Change::Enter(next) => self.enter(next)?,
+            Change::NewestUsers(users) => self.take_newest_users(users)?,
             Change::Report(progress) => self.following().progress = Some(progress.clone()),
             Change::Compared(comparison) => self.following().comparison = Some(*comparison),
         }

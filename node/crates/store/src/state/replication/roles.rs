@@ -52,10 +52,12 @@ impl ApplyRun<'_> {
             return reject("the primary had not cut over, so the source of its migration has all writes; use that");
         }
         self.check_promotion(promote)?;
+        // The cluster keeps the newest users, so no other secondary's history leads to its state.
+        let has_newer_users = self.drop_delayed_users()?;
         let (last, superseded_by) =
             (self.replication.epoch.clone().unwrap_or_default(), self.replication.superseded_by());
         let cluster = promote.cluster.clone().unwrap_or_default();
-        let previous = last.primary.filter(|_| superseded_by.is_none()).unwrap_or_default();
+        let previous = last.primary.filter(|_| superseded_by.is_none() && !has_newer_users).unwrap_or_default();
         let next = Epoch {
             number: last.number.max(superseded_by.map_or(0, |by| by.number)).saturating_add(1),
             origin: if last.origin.is_empty() { cluster.timeline.clone() } else { last.origin },
@@ -106,6 +108,10 @@ impl ApplyRun<'_> {
             row.primary().zip(next.primary.as_mut()).filter(|(old, new)| old.timeline == new.timeline)
         {
             new.archive_url.clone_from(&old.archive_url);
+        }
+        // The newest users were those of the history that has ended.
+        if next.is_forced {
+            self.return_to_delayed_users()?;
         }
         let following = self.following();
         (following.position, following.successor) = (next.start.clone(), None);

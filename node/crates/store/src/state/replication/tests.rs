@@ -1,6 +1,7 @@
 //! Several states, whose logs the tests connect by hand.
 
 mod migration;
+mod newest_users;
 
 use std::sync::Arc;
 
