@@ -5,7 +5,13 @@ use std::path::PathBuf;
 use protox::prost::Message;
 
 /// The Raft log, the archive, and the protocols with members and plugins. All other files are client APIs.
-const OWN: [&str; 4] = ["holdfast/archive.proto", "holdfast/log.proto", "holdfast/peer.proto", "grpc/kms.proto"];
+const OWN: [&str; 5] = [
+    "holdfast/archive.proto",
+    "holdfast/log.proto",
+    "holdfast/peer.proto",
+    "holdfast/peer_migration.proto",
+    "grpc/kms.proto",
+];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
@@ -24,6 +30,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "holdfast/v1.proto",
         "holdfast/operations.proto",
         "holdfast/peer.proto",
+        "holdfast/peer_migration.proto",
         "holdfast/backup.proto",
         "holdfast/archive.proto",
         "holdfast/replication.proto",

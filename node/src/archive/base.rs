@@ -21,7 +21,7 @@ use holdfast_base::rt;
 use holdfast_base::types::{FeatureLevel, LogId, MemberId, Revision, UnsupportedLevel};
 use holdfast_proto::archive::{Chunk, File, Manifest};
 use holdfast_proto::v1::{ArchivedBase, ArchivedCluster};
-use holdfast_store::storage::{self, CheckpointFile, Store};
+use holdfast_store::storage::{self, CheckpointFile, Column, Store};
 use holdfast_store::{mvcc, state};
 
 use super::error::split_damage;
@@ -120,6 +120,10 @@ impl Archive {
     /// Uploads a new checkpoint of the source's state.
     pub async fn create_base(&self, source: &BaseSource, progress: &Progress) -> Result<ArchivedBase, ArchiveError> {
         progress.begin("making a checkpoint", 0);
+        // Earlier versions kept the login of a migration there.
+        let store = Arc::clone(&source.store);
+        let erase = move || store.check_space_to_flush().and_then(|()| store.engine().erase_old_rows(Column::Meta));
+        rt::spawn_blocking(erase).await??;
         let checkpoint = TemporaryCheckpoint::create(&source.store, NAME_PREFIX).await?;
         self.upload_checkpoint(source, &checkpoint.name, checkpoint.files.clone(), progress).await
     }

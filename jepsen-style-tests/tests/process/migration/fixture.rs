@@ -155,7 +155,7 @@ impl Migration {
     }
 }
 
-async fn enable_authentication(client: &Client) {
+pub async fn enable_authentication(client: &Client) {
     for user in ["root", "ann"] {
         client.user_add(user, Some(PASSWORD)).await.unwrap();
         client.role_add(user).await.unwrap();

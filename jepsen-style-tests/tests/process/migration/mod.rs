@@ -4,6 +4,7 @@ mod cutover;
 mod faults;
 mod fixture;
 mod following;
+mod login;
 mod prefix;
 mod source_history;
 mod way_back;

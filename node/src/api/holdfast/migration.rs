@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use holdfast_base::metrics::RpcKind::{ServerStream, Unary};
 use holdfast_proto::log::rejection::Reason;
+use holdfast_proto::peer::source_logins_server::{SourceLogins, SourceLoginsServer};
+use holdfast_proto::peer::{KeptLogin, ShareLoginRequest};
 use holdfast_proto::v1::migration_server::Migration;
 use holdfast_proto::v1::verify_migration_update::Update;
 use holdfast_proto::v1::{
@@ -18,7 +20,7 @@ use super::job::{self, Job};
 use crate::api::call::shutdown::TerminationSignal;
 use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RpcMethod, Subject};
 use crate::api::{ApiOptions, grpc_status};
-use crate::replication::MigrationError;
+use crate::replication::{MigrationError, Migrator};
 
 const SERVICE: &str = "holdfast.v1.Migration";
 /// Calls that read much of the source. More than one, because the comparison of a client that has left takes a moment
@@ -84,6 +86,21 @@ impl MigrationService {
             status.clients = Box::pin(self.context.migrator().look_for_clients()).await?;
         }
         Ok(status)
+    }
+}
+
+/// For the other members, on the peer port.
+pub struct SourceLoginsService(Arc<Migrator>);
+
+impl SourceLoginsService {
+    pub fn server(context: &ApiContext) -> SourceLoginsServer<Self> {
+        SourceLoginsServer::new(Self(Arc::clone(context.migrator())))
+    }
+}
+
+impl SourceLogins for SourceLoginsService {
+    async fn share(&self, request: Request<ShareLoginRequest>) -> Result<Response<KeptLogin>, Status> {
+        self.0.answer_share(request.into_inner()).await.map(Response::new)
     }
 }
 

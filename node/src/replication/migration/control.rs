@@ -50,8 +50,11 @@ impl Migrator {
             Phase::Copying | Phase::Following | Phase::Aborted => {}
             _ => return Err(wrong_phase(&row)),
         }
-        if self.member().feature_level()? < FeatureLevel::REPLICATION {
-            return rejected("it needs feature level 5; start all members, then run `holdfastctl upgrade finish`");
+        let level = if login.has_secret() { FeatureLevel::KEPT_LOGINS } else { FeatureLevel::REPLICATION };
+        if self.member().feature_level()? < level {
+            return rejected(format!(
+                "it needs feature level {level}; start all members, then run `holdfastctl upgrade finish`"
+            ));
         }
         validate(&settings)?;
         let source = Source::new(Arc::clone(self.member()), settings.clone(), login.clone(), row.source_cluster_id)?;
@@ -63,7 +66,11 @@ impl Migrator {
             examined => examined.or_else(|error| rejected(error.to_string()))?,
         };
         let (id, endpoints) = ((rt::random_u64() as u32).max(1), settings.endpoints.join(","));
-        let start = Start { id, source: Some(settings), login: Some(login), source_cluster_id, source_version };
+        let (login, login_id) = match login.has_secret() {
+            true => (None, self.share_login(login).await?),
+            false => (Some(login), 0),
+        };
+        let start = Start { id, source: Some(settings), login, login_id, source_cluster_id, source_version };
         self.propose(row.generation, Change::Start(start)).await?;
         tracing::info!(event = "migration", endpoints, "migration started");
         Ok(())

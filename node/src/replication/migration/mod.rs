@@ -13,6 +13,7 @@
 //!     mirror.rs                                        follows what makes no event: leases, users, compactions
 //!     cutover.rs                                       one attempt, and the time after it
 //!   fence.rs                                         stops the source's writes
+//!   login.rs                                         keeps the login for the source out of the log
 //!   source.rs                                        connections
 //! ```
 
@@ -24,6 +25,7 @@ mod events;
 mod fence;
 mod forward;
 mod leader;
+mod login;
 mod mirror;
 mod source;
 mod verify;
@@ -40,6 +42,7 @@ use holdfast_store::storage::View;
 use parking_lot::Mutex;
 use tonic::Status;
 
+use self::login::LoginFile;
 use self::source::{Source, Unreachable};
 use super::PROPOSAL_TIMEOUT;
 use crate::archive::{ArchiveError, Scratch};
@@ -62,6 +65,7 @@ pub struct Migrator {
     deps: MigratorDeps,
     /// With the generation of its login.
     source: Mutex<Option<(u64, Arc<Source>)>>,
+    logins: LoginFile,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -108,7 +112,7 @@ impl MigrationError {
 
 impl Migrator {
     pub fn new(deps: MigratorDeps) -> Self {
-        Self { deps, source: Mutex::default() }
+        Self { deps, source: Mutex::default(), logins: LoginFile::default() }
     }
 
     fn member(&self) -> &Arc<Member> {
@@ -134,8 +138,13 @@ impl Migrator {
             return Ok(Arc::clone(source));
         }
         let load = |view: &dyn View| Ok((state::replication(view)?.migration, state::migration_login(view)?.login));
-        let (Some(row), Some(login)) = read_state(self.member(), load).await? else {
-            return Err(MigrationError::Rejected("this member has no login for the source".to_owned()));
+        let (row, login) = match read_state(self.member(), load).await? {
+            (Some(row), Some(login)) => (row, login),
+            (Some(row), None) if row.login_id != 0 && !self.member().is_witness() => {
+                let login = Box::pin(self.load_login(row.login_id)).await?;
+                (row, login)
+            }
+            _ => return Err(MigrationError::Rejected("this member has no login for the source".to_owned())),
         };
         let source =
             Source::new(Arc::clone(self.member()), row.source.unwrap_or_default(), login, row.source_cluster_id)?;

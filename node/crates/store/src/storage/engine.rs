@@ -249,6 +249,11 @@ pub trait Engine: Debug + Send + Sync + 'static {
     /// Returns the space of deleted data to the file system, online.
     fn defragment(&self) -> Result<(), EngineError>;
 
+    /// Rewrites the files of a small column, so that no later checkpoint has its deleted or replaced rows.
+    fn erase_old_rows(&self, _column: Column) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     /// Verifies the checksums of all data on disk, at full speed.
     fn verify(&self) -> Result<(), EngineError>;
 

@@ -15,9 +15,9 @@ use crate::interruption::Interruptions;
 use crate::session::Session;
 
 pub(super) const HELP: &str = "\
-The members connect to etcd themselves, and store its login and TLS files until `migrate finish`: use a user and a
-certificate only for the migration. The copy replaces the new cluster's users and roles by etcd's. If etcd has
-authentication on, all later commands need --user with one of etcd's users. Ctrl-C does not stop the migration.";
+The members connect to etcd themselves, and keep its login and TLS files until `migrate finish`, in a file that is in
+no backup. The copy replaces the new cluster's users and roles by etcd's. If etcd has authentication on, all later
+commands need --user with one of etcd's users. Ctrl-C does not stop the migration.";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the command waits for a copy that reports a problem, or for a cluster that does not answer.

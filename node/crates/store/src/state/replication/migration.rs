@@ -64,6 +64,10 @@ impl ApplyRun<'_> {
             Change::Leases(leases) if phase.is_following() => self.change_leases(leases, phase)?,
             Change::Users(users) if is_running => row.users_version = self.replace_users(users)?,
             Change::Report(progress) if row.has_login() => row.progress = Some(progress.clone()),
+            Change::MoveLogin(id) if row.has_login() => {
+                self.store_login(&MigrationLogin { login: None, ..migration_login(&self.overlay)? });
+                row.login_id = *id;
+            }
             Change::Compared(comparison) if phase.is_following() || phase == Phase::Moved => {
                 row.comparison = Some(*comparison);
             }
@@ -91,7 +95,7 @@ impl ApplyRun<'_> {
             }
             Change::Finish(_) if row.has_login() && !is_running => {
                 self.overlay.delete(Column::Meta, LOGIN_ROW);
-                (row.login_generation, row.progress) = (0, None);
+                (row.login_generation, row.login_id, row.progress) = (0, 0, None);
                 if phase == Phase::Moved {
                     self.enter_phase(&mut row, Phase::Finished, "");
                 }
@@ -140,7 +144,7 @@ impl ApplyRun<'_> {
         row.source_version.clone_from(&start.source_version);
         row.progress.iter_mut().for_each(|progress| progress.problem.clear());
         self.enter_phase(row, if row.copy.is_some() { Phase::Copying } else { Phase::Following }, "");
-        row.login_generation = row.generation;
+        (row.login_generation, row.login_id) = (row.generation, start.login_id);
         self.store_login(&MigrationLogin { login: start.login.clone(), moved_leases: Vec::new() });
         Ok(())
     }

@@ -434,6 +434,11 @@ impl Engine for RocksEngine {
         self.recount_garbage()
     }
 
+    fn erase_old_rows(&self, column: Column) -> Result<(), EngineError> {
+        self.flush()?;
+        self.compact(column, None, None, &compact_options(true))
+    }
+
     fn verify(&self) -> Result<(), EngineError> {
         verify_file_checksums(&self.db).map_err(|message| message_error(message, &self.dir))?;
         // An open database never reads `CURRENT` and its manifest again. Twice, because it may replace them meanwhile.

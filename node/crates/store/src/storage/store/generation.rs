@@ -171,6 +171,10 @@ impl Engine for Generation {
         self.damage.check(self.engine.defragment())
     }
 
+    fn erase_old_rows(&self, column: Column) -> Result<(), EngineError> {
+        self.damage.check(self.engine.erase_old_rows(column))
+    }
+
     fn verify(&self) -> Result<(), EngineError> {
         self.damage.check(self.engine.verify())
     }

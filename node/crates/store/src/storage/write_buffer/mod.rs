@@ -351,6 +351,11 @@ impl Engine for BufferedEngine {
         self.buffer.below.defragment()
     }
 
+    fn erase_old_rows(&self, column: Column) -> Result<(), EngineError> {
+        self.buffer.flush_all()?;
+        self.buffer.below.erase_old_rows(column)
+    }
+
     fn verify(&self) -> Result<(), EngineError> {
         // Without writes, a cached row would otherwise never be read from its file again.
         self.buffer.active().earlier_rows.clear();
