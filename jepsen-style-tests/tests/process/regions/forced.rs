@@ -118,7 +118,7 @@ async fn delayed_secondary_admits_only_those_whom_its_primary_admits_now() {
 
     let promote = format!("--user=root:new {FORCE} --at {good_time} --revision");
     expect(&west.ctl(&format!("{promote} {}", i64::MAX)), 1, &["too high"]);
-    expect(&west.ctl(&format!("{promote} {}", 1_i64 << 50)), 0, &[&format!("Continues at:  revision {}", 1_i64 << 50)]);
+    expect(&west.ctl(&format!("{promote} {}", 9 * 10_i64.pow(15))), 0, &["Continues at:  revision 900"]);
     expect(&west.ctl("--user=root:new get precious"), 0, &["value"]);
     expect(&west.ctl("get precious"), 1, &["user name is empty"]);
 }

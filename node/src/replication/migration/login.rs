@@ -118,7 +118,8 @@ impl Migrator {
         }
         let fetching = self.member().other_data_members().map(|member| self.call_member(member, Request::Fetch(id)));
         let Some(kept) = join_all(fetching).await.into_iter().flatten().find(|kept| id_of(kept) == id) else {
-            let text = "no member that answers has the login for the source; start the others, or repeat                         `holdfastctl migrate start`";
+            let text = "no member that answers has the login for the source; start the others, or repeat \
+                        `holdfastctl migrate start`";
             return Err(MigrationError::Rejected(text.to_owned()));
         };
         self.store_login(kept.clone()).await?;

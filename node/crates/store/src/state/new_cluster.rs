@@ -73,6 +73,7 @@ pub fn begin_cluster(engine: &dyn Engine, primary: &NewPrimary) -> Result<(), En
         revoke_tokens(overlay)?;
         overlay.delete(Column::Meta, replication::ROW);
         overlay.delete(Column::Meta, replication::LOGIN_ROW);
+        replication::drop_delayed_users(overlay)?;
         revision_jump::take(overlay)?;
         Ok(())
     })

@@ -106,7 +106,7 @@ fn consequences(status: &ReplicationStatus, preview: &ReplicationStatus, at_unix
             utc_text(fork.complete_unix_ms),
             seconds(age_ms)
         ),
-        format!("  Continues at:  revision {}, or higher if the clock gives more by then", fork.first_revision),
+        format!("  Continues at:  revision {}, or a little higher as the clock advances", fork.first_revision),
         "  Clients:       older revisions are compacted; watches must read again".to_owned(),
     ];
     let stopped = [&fork.old_primary, &fork.old_successor].map(Option::as_ref).into_iter().flatten();

@@ -259,7 +259,7 @@ impl ApplyRun<'_> {
 
     /// Returns their version.
     fn replace_users(&mut self, source: &Users) -> Result<u64, CommandError> {
-        let deleted = self.change_users(|overlay, state| users::replace(overlay, state, source))?;
+        let deleted = self.change_users(|overlay, state| Ok(users::replace(overlay, state, source)?))?;
         self.record_deleted_users(deleted);
         Ok(source.version)
     }

@@ -41,6 +41,7 @@ pub use self::import::{hash_replicated, next_import};
 pub(super) use self::migration::LOGIN_ROW;
 pub use self::migration::migration_login;
 pub use self::newest_users::Lookahead;
+pub(super) use self::newest_users::drop_delayed_users;
 use super::alarm::Alarms;
 use super::command::error::CommandError;
 use super::machine::ApplyRun;

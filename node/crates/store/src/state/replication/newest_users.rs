@@ -1,4 +1,4 @@
-//! Gives a delayed secondary the newest users of its primary, so that it admits nobody whom that rejects. Belongs to
+//! Gives a delayed secondary the newest users of its primary, so that both admit the same clients. Belongs to
 //! [`FeatureLevel::NEWEST_USERS`](holdfast_base::types::FeatureLevel::NEWEST_USERS).
 //!
 //! ```text
@@ -56,6 +56,14 @@ fn users_of(view: &dyn View) -> Result<NewestUsers, EngineError> {
     let AuthState { is_enabled, revision, .. } = AuthState::load(view)?;
     let rows = rows_of_auth(view)?.into_iter().filter(|(key, _)| is_user_or_role(key));
     Ok(NewestUsers { is_enabled, auth_revision: revision, rows: rows.map(|(key, value)| Row { key, value }).collect() })
+}
+
+/// Returns whether there were any.
+pub(in crate::state) fn drop_delayed_users(overlay: &mut Overlay<'_>) -> Result<bool, EngineError> {
+    let mut rows = rows_of_auth(overlay)?;
+    rows.retain(|key, _| key.starts_with(PREFIX));
+    rows.keys().for_each(|key| overlay.delete(Column::Auth, key.clone()));
+    Ok(!rows.is_empty())
 }
 
 /// A state with the users that its primary had at its position.
@@ -180,17 +188,9 @@ impl ApplyRun<'_> {
         if view.is_delayed {
             let users = users_of(&view)?;
             self.replace_users_of_clients(&users)?;
-            self.drop_delayed_users()?;
+            drop_delayed_users(&mut self.overlay)?;
         }
         Ok(())
-    }
-
-    /// Returns whether there were any.
-    pub(super) fn drop_delayed_users(&mut self) -> Result<bool, EngineError> {
-        let mut rows = rows_of_auth(&self.overlay)?;
-        rows.retain(|key, _| key.starts_with(PREFIX));
-        rows.keys().for_each(|key| self.overlay.delete(Column::Auth, key.clone()));
-        Ok(!rows.is_empty())
     }
 
     /// Tokens stay valid, unless their user has changed. After authentication is enabled, a login sets their secret.

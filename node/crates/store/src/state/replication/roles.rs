@@ -5,7 +5,7 @@ use holdfast_base::types::{LogId, Revision};
 use holdfast_proto::log::{Demote, Epoch, Following, Promote};
 use holdfast_proto::v1::ReplicatedCluster;
 
-use super::{EntryRole, own_position, reject};
+use super::{EntryRole, drop_delayed_users, own_position, reject};
 use crate::lease::{Checkpoint, LeaseChange};
 use crate::state::command::error::CommandError;
 use crate::state::machine::ApplyRun;
@@ -53,7 +53,7 @@ impl ApplyRun<'_> {
         }
         self.check_promotion(promote)?;
         // The cluster keeps the newest users, so no other secondary's history leads to its state.
-        let has_newer_users = self.drop_delayed_users()?;
+        let has_newer_users = drop_delayed_users(&mut self.overlay)?;
         let (last, superseded_by) =
             (self.replication.epoch.clone().unwrap_or_default(), self.replication.superseded_by());
         let cluster = promote.cluster.clone().unwrap_or_default();

@@ -40,15 +40,14 @@ use holdfast_base::rt;
 use holdfast_base::types::FeatureLevel;
 use parking_lot::Mutex;
 use rocksdb::{
-    BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
-    DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions, LiveFile, Options, WriteBatch, WriteBufferManager,
-    WriteOptions, properties,
+    Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind,
+    FlushOptions, LiveFile, Options, WriteBatch, WriteBufferManager, WriteOptions, properties,
 };
 
 use self::deleted_rows::{DeletedRows, Garbage};
 use self::garbage::{Headroom, HistoryRewrite, Sequences};
 use self::live_files::{KnownManifest, check_tables, verify_file_checksums};
-use self::options::unused_options;
+use self::options::{compact_options, unused_options};
 use self::view::RocksView;
 use super::{
     Batch, BatchOp, Checkpoint, Column, Engine, EngineError, EngineFactory, ReclaimOptions, RewriteStatus, Usage, View,
@@ -457,16 +456,6 @@ impl fmt::Debug for RocksEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RocksEngine").field("dir", &self.dir).finish_non_exhaustive()
     }
-}
-
-/// Without `has_all_files`, RocksDB skips files of the last level that nothing overlaps. They may have deleted rows
-/// that a view has kept.
-fn compact_options(has_all_files: bool) -> CompactOptions {
-    let mut options = CompactOptions::default();
-    if has_all_files {
-        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
-    }
-    options
 }
 
 fn engine_error(error: rocksdb::Error, dir: &Path) -> EngineError {

@@ -2,7 +2,8 @@
 
 use librocksdb_sys as ffi;
 use rocksdb::{
-    AsRawPtr, BlockBasedOptions, ChecksumType, DBCompactionStyle, DBCompressionType, InfoLogger, LogLevel, Options,
+    AsRawPtr, BlockBasedOptions, BottommostLevelCompaction, ChecksumType, CompactOptions, DBCompactionStyle,
+    DBCompressionType, InfoLogger, LogLevel, Options,
 };
 
 use super::RocksEngineFactory;
@@ -173,4 +174,14 @@ fn record_file_checksums(options: &Options) {
         ffi::rocksdb_options_set_file_checksum_gen_factory(options.as_raw_ptr(), factory);
         ffi::rocksdb_file_checksum_gen_factory_destroy(factory);
     }
+}
+
+/// Without `has_all_files`, RocksDB skips files of the last level that nothing overlaps. They may have deleted rows
+/// that a view has kept.
+pub(super) fn compact_options(has_all_files: bool) -> CompactOptions {
+    let mut options = CompactOptions::default();
+    if has_all_files {
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+    }
+    options
 }
