@@ -63,10 +63,9 @@ quota-backend-bytes: 8589934592
 # the machine, or the limit of the cgroup. Set it if other programs share that memory.
 # max-memory-bytes: 2GiB
 
-# How long history is kept for watches and reads of old revisions. Older history is compacted automatically. 0 keeps
-# all.
-auto-compaction-mode: periodic
-auto-compaction-retention: 1h
+# How long history is kept for watches, restores and reads of old revisions. 0 keeps all. By default it stays for an
+# hour with an archive, and otherwise for as long as it fits; see docs/operate/storage.md#history.
+# auto-compaction-retention: 1h
 
 # Continuous archive, for restores to any revision or second; see docs/operate/backup.md. The same on all members.
 # archive-url: s3://example-backups/holdfast

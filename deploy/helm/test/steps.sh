@@ -200,7 +200,7 @@ step_snapshot() {
     ctl move-leader holdfast-2
     lose_volumes holdfast-{0,1}
     serves_nothing holdfast-{0,1}
-    kubectl exec holdfast-2 -- holdfastctl snapshot save /var/lib/holdfast/backup.db
+    kubectl exec holdfast-2 -- holdfastctl snapshot save /var/lib/holdfast/backup.db --without-quorum
     kubectl cp holdfast-2:/var/lib/holdfast/backup.db "$KUBE_DIR/backup.db"
     prints ok kubectl exec -i holdfast-2 -- sh -c 'cmp - /var/lib/holdfast/backup.db && echo ok' <"$KUBE_DIR/backup.db"
     lose_volumes holdfast-2

@@ -251,6 +251,7 @@ pub fn peer_routes(clients: &ClientServices, raft: RaftService, http: axum::Rout
         .add_service(repair.max_decoding_message_size(bytes_max))
         .add_service(peer)
         .add_service(peer_scrub)
+        .add_service(holdfast::migration::SourceLoginsService::server(&clients.context))
         .add_service(archiver)
         .add_service(monitor);
     let services = with_unknown_methods(services);

@@ -200,7 +200,8 @@ pub const SETTINGS: &[FlagSpec] = &[
         HISTORY,
         "auto-compaction-retention",
         "KEEP",
-        "History to keep: a duration (a bare number is hours) or a number of revisions; 0 keeps all [default: 1h]",
+        "History to keep: a duration (a bare number is hours) or a number of revisions; 0 keeps all [default: 1h \
+         with an archive, otherwise as much as fits]",
     ),
     duration(
         HISTORY,

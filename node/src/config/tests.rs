@@ -43,7 +43,7 @@ fn defaults_give_a_local_single_member_cluster() {
     assert_eq!(settings.data_dir.file_name().unwrap(), "default.holdfast");
     assert_eq!(settings.wal_dir, settings.data_dir.join("wal"));
     assert_eq!((settings.timing.heartbeat_ms, settings.timing.election_ms), (100, 400));
-    assert_eq!(settings.auto_compaction, AutoCompaction::Periodic { keep_ms: 3_600_000 });
+    assert_eq!(settings.auto_compaction, AutoCompaction::WhileItFits);
     let memory_bytes = holdfast_base::metrics::memory_limit_bytes().unwrap_or(4 << 30);
     assert_eq!(settings.limits.memory.limit_bytes() as u64, memory_bytes);
     assert_eq!(with(&[("max-memory-bytes", "4GiB")]).settings.limits, holdfast_base::types::Limits::default());
@@ -112,6 +112,7 @@ fn outdated_initial_flags_are_ignored_once_the_member_has_data() {
 fn auto_compaction_retention_is_a_duration_or_revisions() {
     let kept = |flags: &[(&'static str, &str)]| with(flags).settings.auto_compaction;
     let hours = |hours: u64| AutoCompaction::Periodic { keep_ms: hours * 3_600_000 };
+    assert_eq!(kept(&[("archive-url", "file:///archive")]), AutoCompaction::BesideArchive);
     assert_eq!(kept(&[("auto-compaction-retention", "3")]), hours(3));
     assert_eq!(kept(&[("auto-compaction-retention", "90m")]), AutoCompaction::Periodic { keep_ms: 5_400_000 });
     assert_eq!(kept(&[("auto-compaction-retention", "0")]), AutoCompaction::Off);

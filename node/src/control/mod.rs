@@ -4,7 +4,7 @@
 //!   leadership/     when leadership is transferred, and to which member
 //!   membership/     changes of the members, standbys and learners; the feature level
 //!   space/          disks that fill up, the quota, and the return of free space
-//!   compaction.rs   automatic compactions, and the deletion of compacted history
+//!   compaction/     automatic compactions, and the deletion of compacted history
 //! ```
 //!
 //! They read `health/`, decide, and act through Raft. A decision depends on the present state only, so a new leader
