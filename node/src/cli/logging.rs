@@ -42,7 +42,7 @@ pub fn install(config: &LogConfig, member: &str) -> Result<Journal, Box<dyn std:
         tracing_subscriber::fmt::layer().with_writer(ToOutputs(outputs)).log_internal_errors(false).with_ansi(false);
     let lines = match config.format {
         LogFormat::Json => lines.event_format(ZapFormat).boxed(),
-        LogFormat::Console => lines.with_timer(WallClock).with_target(true).boxed(),
+        LogFormat::Console => lines.with_timer(WallClock).with_target(true).map_event_format(OneLine).boxed(),
     };
     let (lines, journal) = (lines.with_filter(EnvFilter::try_new(&config.filter)?), Journal::new(member));
     tracing_subscriber::registry().with(lines).with(event_layer::layer(journal.clone())).try_init()?;
@@ -101,6 +101,29 @@ struct WallClock;
 impl FormatTime for WallClock {
     fn format_time(&self, writer: &mut Writer<'_>) -> fmt::Result {
         write!(writer, "{}", Rfc3339 { unix_ms: rt::wall_unix_ms() })
+    }
+}
+
+/// Escapes the control characters of another format, because fields have names and reasons that users have stored.
+struct OneLine<F>(F);
+
+impl<S, N, F> FormatEvent<S, N> for OneLine<F>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+    F: FormatEvent<S, N>,
+{
+    fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+        let mut line = String::new();
+        self.0.format_event(context, Writer::new(&mut line), event)?;
+        for letter in line.trim_end_matches('\n').chars() {
+            if letter.is_control() {
+                write!(writer, "{}", letter.escape_default())?;
+            } else {
+                writer.write_char(letter)?;
+            }
+        }
+        writeln!(writer)
     }
 }
 
@@ -210,6 +233,19 @@ mod tests {
         fn flush(&mut self) -> io::Result<()> {
             Ok(())
         }
+    }
+
+    #[test]
+    fn text_log_line_stays_one_line() {
+        let lines = Lines::default();
+        let writer = lines.clone();
+        let subscriber =
+            tracing_subscriber::fmt().with_writer(move || writer.clone()).with_ansi(false).map_event_format(OneLine);
+        let stored = "a\x1b[2J\nforged";
+        tracing::subscriber::with_default(subscriber.finish(), || tracing::warn!(reason = %stored, "{stored}"));
+        let line = String::from_utf8(lines.0.lock().clone()).unwrap();
+        assert!(line.ends_with("reason=a\\u{1b}[2J\\nforged\n"), "{line}");
+        assert_eq!(line.matches(char::is_control).count(), 1, "{line}");
     }
 
     #[test]
