@@ -104,12 +104,22 @@ impl OperationsService {
         Ok(TrafficResponse { header: self.header(), ..traffic })
     }
 
+    /// etcd's API accepts an empty password for a new user.
+    async fn has_empty_root_password(&self) -> Result<bool, Status> {
+        let root = auth::user(self.context.member().store().engine().view().as_ref(), "root").or_status()?;
+        let Some(root) = root.filter(|root| !root.has_no_password()) else { return Ok(false) };
+        let verified = rt::spawn_blocking(move || auth::verify_password("", &root.fields.password)).await;
+        verified.map_err(|error| Status::internal(error.to_string()))
+    }
+
     async fn answer_security(&self) -> Result<SecurityResponse, Status> {
         let _permit = self.queries.try_acquire().map_err(|_busy| RequestError::Overloaded)?;
         let is_open = !self.context.member().auth_cache().is_enabled();
         let can_forge = self.context.authenticator().has_forgeable_tokens();
+        let empty_password = self.has_empty_root_password().await?.then_some("root's password is empty; change it");
+        let open = is_open.then_some("off, so every client is root; see docs/operate/users.md");
         let of_state = [
-            ("authentication", is_open.then_some("off, so every client is root; see docs/operate/users.md")),
+            ("authentication", open.or(empty_password)),
             ("peer-port", self.peer_port.open_reason()),
             ("tokens", can_forge.then_some("a backup can forge them; run `upgrade finish` and `auth rotate`")),
         ];

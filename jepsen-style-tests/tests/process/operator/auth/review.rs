@@ -36,6 +36,16 @@ async fn security_checks_name_each_finding_and_its_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn security_checks_find_an_empty_password_of_root() {
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1).flag("--bcrypt-cost", 4)).await;
+    let client = cluster.client();
+    client.user_add("root", Some("")).await.unwrap();
+    client.user_grant_role("root", "root").await.unwrap();
+    client.auth_enable().await.unwrap();
+    expect(&ctl(&cluster, "--user root: status --security"), 10, &["FAILED  authentication", "password is empty"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn builtin_roles_do_their_work_and_read_no_key() {
     let store = Store::directory();
     let cluster = started(&store.spec(3).flag("--bcrypt-cost", 4).flag("--allow-gameday", true)).await;
