@@ -53,6 +53,7 @@ pub fn run() -> ExitCode {
     let _raised_or_not = raise_open_files_limit();
     let mut words = std::env::args_os();
     if etcd::is_called_as_etcd(words.next().as_deref()) {
+        holdfast_base::env::ignore_hangup();
         let words: Vec<String> = words.map(|word| word.to_string_lossy().into_owned()).collect();
         return ExitCode::from(etcd::run(&words));
     }

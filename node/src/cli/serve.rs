@@ -5,14 +5,14 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
-use holdfast_base::env::{RealDisk, exit_now, read_file};
+use holdfast_base::env::{RealDisk, exit_now, ignore_hangup, read_file};
 use holdfast_base::rt;
 use holdfast_node::config::{CompatMode, Config, ConfigError, Sources, config_file_of, resolve};
 use holdfast_node::journal::Journal;
 use holdfast_node::node::io::{EXIT_HALTED, Io};
 use holdfast_node::node::{Node, has_data};
 
-use super::signals::StopSignals;
+use super::signals::{StopSignals, reload_on_hangup};
 use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, allocator, flags_of, logging, notify, print, traces};
 
 /// Stops the member when its standard input ends: `dev` holds the other end of the pipe and so leaves no members
@@ -29,6 +29,7 @@ pub enum StopTrigger {
 }
 
 pub fn run(matches: &ArgMatches) -> u8 {
+    ignore_hangup();
     let environment = environment();
     let path = matches.get_one::<String>("config-file").map(PathBuf::from).or_else(|| config_file_of(&environment));
     let config = match configure(CompatMode::Holdfast, &flags_of(matches), &environment, path.as_deref()) {
@@ -105,7 +106,7 @@ fn read(path: &Path) -> Result<String, ConfigError> {
 }
 
 async fn serve(config: Config, journal: Journal, stop_trigger: StopTrigger) -> u8 {
-    let mut signals = match StopSignals::install() {
+    let (mut signals, reloading) = match StopSignals::install().and_then(|stop| Ok((stop, reload_on_hangup()?))) {
         Ok(signals) => signals,
         Err(error) => {
             print::error(&format!("holdfast: signal handler setup failed: {error}"));
@@ -116,7 +117,9 @@ async fn serve(config: Config, journal: Journal, stop_trigger: StopTrigger) -> u
         let installed = traces::install(traces, &config.settings);
         installed.inspect_err(|error| tracing::error!(%error, "trace export unavailable")).ok()
     });
-    let starting = Node::start(config.settings, Io { journal: Some(journal), tracer, ..Io::real() });
+    let io = Io { journal: Some(journal), tracer, ..Io::real() };
+    io.halt.supervise("reload", reloading);
+    let starting = Node::start(config.settings, io);
     let node = tokio::select! {
         biased;
         signal = signals.next() => {

@@ -1,8 +1,27 @@
-//! Signals that stop the process.
+//! Signals that stop the process, and SIGHUP, which makes a member open its certificates and logs again.
 
 use std::io;
 
+use holdfast_base::env::reopen_outputs;
+use holdfast_base::rt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// Installs the handler of SIGHUP. The future handles the signals, and never resolves.
+pub fn reload_on_hangup() -> io::Result<impl Future<Output = ()>> {
+    let mut hangup = signal(SignalKind::hangup())?;
+    Ok(async move {
+        while hangup.recv().await.is_some() {
+            // The logs first, so that the lines about the reload are in the new files.
+            let errors = rt::spawn_blocking(reopen_outputs).await.unwrap_or_else(|panicked| vec![panicked]);
+            rt::request_reload();
+            tracing::info!(event = "configuration", signal = "SIGHUP", "reloading certificates and logs");
+            for error in errors {
+                tracing::error!(%error, doc = "docs/runbooks/log-lines-lost.md", "log reopening failed");
+            }
+        }
+        std::future::pending().await
+    })
+}
 
 /// SIGTERM and SIGINT.
 pub struct StopSignals {

@@ -281,6 +281,11 @@ impl ProcessCluster {
         self.nodes[index].signal("STOP");
     }
 
+    /// SIGHUP.
+    pub fn reload(&mut self, index: NodeIndex) {
+        self.nodes[index].signal("HUP");
+    }
+
     /// SIGCONT.
     pub fn resume(&mut self, index: NodeIndex) {
         self.nodes[index].signal("CONT");

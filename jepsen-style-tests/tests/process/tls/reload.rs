@@ -123,8 +123,10 @@ async fn bootstrapping_member_reloads_certificates() {
     add_flag(&mut cluster, 0, "key-file", &first.key);
     cluster.spawn(0);
     cluster.wait_for_log(0, "waiting for bootstrap quorum").await;
-    CertificateFiles { certificate: first.certificate, key: first.key }.hold(&renewed);
+    cluster.reload(0);
     cluster.wait_for_log(0, REPLACED).await;
+    CertificateFiles { certificate: first.certificate, key: first.key }.hold(&renewed);
+    wait_for_log_times(&cluster, 0, REPLACED, 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

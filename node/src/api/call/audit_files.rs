@@ -159,6 +159,14 @@ impl ChainedFiles {
         Ok(())
     }
 
+    /// Continues the chain in the file that has the path now, which another program may have renamed or emptied.
+    pub fn reopen(&mut self) -> io::Result<()> {
+        if self.open.take().is_some() {
+            self.open = Some(self.open_file()?);
+        }
+        Ok(())
+    }
+
     /// Removes a torn last line, and finds the end of the chain.
     fn open_file(&mut self) -> io::Result<OpenFile> {
         let mode = if self.disk.exists(&self.path)? { OpenMode::ReadWrite } else { OpenMode::CreateNew };

@@ -1,7 +1,7 @@
 //! Audit log: administrative actions and denied requests, each with user, time, remote address and result.
 //!
-//! One JSON object per line, naming users, roles, members and methods. Never passwords, tokens, hashes, keys or values:
-//! handlers pass a description, not the request.
+//! One JSON object per line, naming users, roles, members and methods. Never passwords, tokens, hashes or values:
+//! handlers pass a description, not the request. It has keys only where an administrator names them.
 //!
 //! ```text
 //!   gate, handlers ---> queue ---> writer, on a blocking thread ---> file, or standard error
@@ -153,6 +153,16 @@ pub fn shorten(name: &str) -> Cow<'_, str> {
     shorten_to(name, NAME_BYTES_MAX)
 }
 
+/// As `etcdctl role get` prints the keys of a permission.
+pub fn describe_keys(key: &[u8], range_end: &[u8]) -> String {
+    let text = |bytes: &[u8]| shorten(&bytes.escape_ascii().to_string()).into_owned();
+    match range_end {
+        [] => format!("key {}", text(key)),
+        [0] => format!("keys [{}, <open ended>", text(key)),
+        end => format!("keys [{}, {})", text(key), text(end)),
+    }
+}
+
 fn shorten_to(text: &str, bytes_max: usize) -> Cow<'_, str> {
     if text.len() <= bytes_max {
         return text.into();
@@ -217,6 +227,13 @@ impl AuditSink {
         }
     }
 
+    fn reopen(&mut self) -> std::io::Result<()> {
+        match self {
+            AuditSink::Files { all, admin } => all.reopen().and(admin.reopen()),
+            AuditSink::Stderr(_) => Ok(()),
+        }
+    }
+
     fn copy_admin_actions(&mut self, text: &str) -> std::io::Result<()> {
         match self {
             AuditSink::Files { admin, .. } => admin.append(text, rt::wall_unix_ms()),
@@ -235,15 +252,26 @@ async fn run_writer(
     let mut sink = AuditSink::new(&settings, &disk);
     let mut lines = Vec::new();
     let mut reported = None;
-    // After a timeout there are no lines, and the files only expire.
-    while !matches!(rt::timeout(RETENTION_INTERVAL, waiting.recv_many(&mut lines, BATCH_LINES_MAX)).await, Ok(0)) {
+    let mut reloads = rt::ReloadRequests::from_now();
+    loop {
+        // After a timeout there are no lines, and the files only expire.
+        let receiving = rt::timeout(RETENTION_INTERVAL, waiting.recv_many(&mut lines, BATCH_LINES_MAX));
+        let must_reopen = tokio::select! {
+            biased;
+            () = reloads.next() => true,
+            received = receiving => match received {
+                Ok(0) => return,
+                Ok(_) | Err(_) => false,
+            },
+        };
         let count = lines.len() as u64;
         let lost_before: u64 = lines.iter().map(|line| line.lost_before).sum();
         let actions = lines.iter().filter(|line| line.kind == AuditKind::AdminAction);
         let actions: String = actions.map(|line| line.text.as_str()).collect();
         let text: String = lines.drain(..).map(|line| line.text).collect();
         let result = rt::spawn_blocking(move || {
-            let (written, copied) = (sink.append(&text), sink.copy_admin_actions(&actions));
+            let reopened = if must_reopen { sink.reopen() } else { Ok(()) };
+            let (written, copied) = (reopened.and(sink.append(&text)), sink.copy_admin_actions(&actions));
             (sink, written, copied)
         })
         .await;

@@ -28,9 +28,9 @@ pub use descriptors::{DescriptorBudget, raise_open_files_limit};
 pub use disk::{Disk, DiskFile, DiskLock, LOST_AND_FOUND, OpenMode, read_file, read_file_if_exists};
 pub use faulty::{CrashPolicy, DiskCounters, FaultyDisk};
 pub use halt::Halt;
-pub use output::{Output, Priority, flush_outputs, lines_lost};
+pub use output::{Output, Priority, flush_outputs, lines_lost, reopen_outputs};
 pub use owner::become_owner_of;
-pub use real::{RealDisk, exit_now, make_files_private, restart_now};
+pub use real::{RealDisk, exit_now, ignore_hangup, make_files_private, restart_now};
 pub use scratch::ScratchDisk;
 pub use stored_twice::{exists_either, peek_either, read_either, replace_twice};
 

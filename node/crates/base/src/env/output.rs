@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::os::fd::AsFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -40,6 +40,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// All outputs, to be flushed before an exit.
 static OUTPUTS: Mutex<Vec<Output>> = Mutex::new(Vec::new());
+/// Those that are files, for [`reopen_outputs`].
+static FILES: Mutex<Vec<(PathBuf, Output)>> = Mutex::new(Vec::new());
 
 /// Which lines a nearly full queue still accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +108,9 @@ impl Output {
 
     /// Creates the file if necessary.
     pub fn file(path: &Path) -> io::Result<Self> {
-        Ok(Self::shared(&path.display().to_string(), open_to_append(path)?))
+        let output = Self::shared(&path.display().to_string(), open_to_append(path)?);
+        FILES.lock().push((path.to_owned(), output.clone()));
+        Ok(output)
     }
 
     /// The output of this name, so that all lines for one destination share a queue.
@@ -281,6 +285,18 @@ pub fn flush_outputs() {
     let outputs = OUTPUTS.lock().clone();
     let deadline = rt::now() + FLUSH_MAX;
     outputs.iter().for_each(|output| output.flush(deadline));
+}
+
+/// Opens each log file again by its path, as `logrotate` needs after a rename. Returns the errors of those that keep
+/// their old file. Blocks.
+pub fn reopen_outputs() -> Vec<io::Error> {
+    let reopen = |(path, output): (PathBuf, Output)| {
+        let file = open_to_append(&path)?;
+        output.inner.target.lock().descriptor = Box::new(file);
+        Ok(())
+    };
+    let files = FILES.lock().clone();
+    files.into_iter().map(reopen).filter_map(io::Result::err).collect()
 }
 
 /// Lines that this process has lost.

@@ -262,6 +262,13 @@ pub fn make_files_private() {
     UMASK_AT_START.store(before, Ordering::Relaxed);
 }
 
+/// Keeps SIGHUP from ending this process, until a handler is installed. Unlike a handler, this outlasts `exec`.
+#[expect(unsafe_code, reason = "the standard library has no call for it")]
+pub fn ignore_hangup() {
+    // SAFETY: an ignored signal runs no code, and SIGHUP may be ignored.
+    let _before = unsafe { libc::signal(libc::SIGHUP, libc::SIG_IGN) };
+}
+
 /// Exits without C++ cleanup, which would free what RocksDB's threads still use, and so abort. All important data is on
 /// disk. Waits up to one second for queued log lines.
 #[expect(unsafe_code, reason = "the standard library only knows the exit that cleans up")]
@@ -277,6 +284,7 @@ pub fn restart_now() -> io::Error {
     use std::os::unix::process::CommandExt as _;
 
     super::flush_outputs();
+    ignore_hangup();
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
     let program = match std::env::current_exe() {

@@ -1,4 +1,4 @@
-//! Reloads certificates by polling their files.
+//! Reloads certificates by polling their files, and at once on SIGHUP.
 //!
 //! Reloads files once two checks in a row read the same bytes: certificate and key are replaced one by one. Invalid
 //! files are logged once; the old ones stay. Existing connections are not affected.
@@ -98,9 +98,13 @@ impl ChangeDebounce {
         if self.seen.replace(now) != Some(now) {
             return false;
         }
+        self.record_applied(now);
+        true
+    }
+
+    fn record_applied(&mut self, now: Fingerprint) {
         self.applied = now;
         self.seen = None;
-        true
     }
 }
 
@@ -110,6 +114,7 @@ pub async fn watch(mut watched: ReloadingPort, disk: Arc<dyn Disk>, metrics: Tls
     metrics.reload_failures(watched.name);
     let mut warnings = ExpiryWarnings::default();
     let mut counted = 0;
+    let mut requests = rt::ReloadRequests::from_now();
     loop {
         for (file, at_unix_s) in earliest_expiries(&watched.expiries) {
             metrics.set_expiry(watched.name, file, at_unix_s);
@@ -118,11 +123,14 @@ pub async fn watch(mut watched: ReloadingPort, disk: Arc<dyn Disk>, metrics: Tls
         let failed = watched.server.as_ref().map_or(0, ServerTls::failed_handshakes);
         metrics.handshakes_failed(watched.name).inc_by(failed - counted);
         counted = failed;
-        rt::sleep(POLL_INTERVAL).await;
+        let is_requested = rt::timeout(POLL_INTERVAL, requests.next()).await.is_ok();
         let (rules, disk) = (Arc::clone(&watched.builder), Arc::clone(&disk));
         match rt::spawn_blocking(move || read(&rules, disk.as_ref())).await {
             Ok(files) => {
-                if watched.debounce.is_due(files.fingerprint()) {
+                if is_requested {
+                    watched.debounce.record_applied(files.fingerprint());
+                }
+                if is_requested || watched.debounce.is_due(files.fingerprint()) {
                     // All members may get the same files: a panic in a library must not stop them all.
                     if let Err(panic) = rt::catch_panic(async { watched.apply(&files, &metrics) }).await {
                         metrics.reload_failures(watched.name).inc();
