@@ -344,6 +344,12 @@ fn certificates_without_https_are_ignored_with_a_warning() {
 
 #[test]
 fn inconsistent_tls_settings_are_rejected() {
+    const OPEN: (&str, &str) = ("listen-client-urls", "http://192.0.2.1:2379");
+    const OPEN_PEER: (&str, &str) = ("listen-peer-urls", "http://192.0.2.1:2380");
+    const PEER_CA: (&str, &str) = ("peer-trusted-ca-file", "/ca.pem");
+    // A cluster on its way to TLS, and plain URLs that only this machine or a scraper uses.
+    with(&[OPEN_PEER, PEER_CA]);
+    with(&[("trusted-ca-file", "/ca.pem"), ("listen-metrics-urls", "http://192.0.2.1:2381")]);
     type Row = (&'static [(&'static str, &'static str)], &'static str);
     let rows: &[Row] = &[
         (&[HTTPS], "set --cert-file and --key-file, or --auto-tls"),
@@ -357,6 +363,10 @@ fn inconsistent_tls_settings_are_rejected() {
             "no client certificates are requested",
         ),
         (&[("peer-cert-allowed-cn", "n1"), ("peer-cert-allowed-hostname", "n1")], "exclude each other"),
+        (&[OPEN, ("trusted-ca-file", "/ca.pem"), ("client-cert-auth", "true")], "--client-cert-auth does not protect"),
+        (&[OPEN, ("trusted-ca-file", "/ca.pem")], "--trusted-ca-file does not protect http://192.0.2.1:2379"),
+        (&[OPEN_PEER, PEER_CA, ("peer-client-cert-auth", "true")], "--peer-client-cert-auth does not protect"),
+        (&[OPEN_PEER, PEER_CA, ("peer-cert-allowed-cn", "n1")], "--peer-cert-allowed-cn does not protect"),
         (&[("tls-min-version", "TLS1.1")], "TLS1.2 or TLS1.3"),
         (&[("tls-min-version", "TLS1.3"), ("tls-max-version", "TLS1.2")], "newer than --tls-max-version"),
         (&[("cipher-suites", "TLS_ROT13")], "unknown: TLS_ROT13"),

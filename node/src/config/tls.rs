@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_base::tls::{Suite, classify, suite_names};
 use holdfast_base::types::{
     AllowedCertNames, ClientCertPolicy, KeyPairFiles, PortTlsSettings, ServerCertSource, TlsSettings, TlsVersion,
-    UserNameField, has_tls,
+    UserNameField, has_tls, is_local,
 };
 
 use super::ConfigError;
@@ -29,6 +29,7 @@ struct TlsFlagNames {
     allowed_hosts: &'static str,
     allowed_uris: &'static str,
     user: Option<&'static str>,
+    is_for_peers: bool,
 }
 
 const CLIENT: TlsFlagNames = TlsFlagNames {
@@ -44,6 +45,7 @@ const CLIENT: TlsFlagNames = TlsFlagNames {
     allowed_hosts: "client-cert-allowed-hostname",
     allowed_uris: "client-cert-allowed-uri",
     user: Some("client-cert-user"),
+    is_for_peers: false,
 };
 
 const PEER: TlsFlagNames = TlsFlagNames {
@@ -59,6 +61,7 @@ const PEER: TlsFlagNames = TlsFlagNames {
     allowed_hosts: "peer-cert-allowed-hostname",
     allowed_uris: "peer-cert-allowed-uri",
     user: None,
+    is_for_peers: true,
 };
 
 /// Reads the TLS settings and checks them against the URLs: `https` requires a certificate, and without `https` a
@@ -72,8 +75,11 @@ pub fn tls<'u>(
     let listen_client: Vec<&String> = addresses.listen_client.iter().chain(&addresses.listen_metrics).collect();
     let listen_peer: Vec<&String> = addresses.listen_peer.iter().collect();
     let dials_https = peer_urls.any(|url| has_tls(url));
-    let client = Port { reader, names: &CLIENT, listen: &listen_client, dials_https: false }.read(warnings)?;
-    let peer = Port { reader, names: &PEER, listen: &listen_peer, dials_https }.read(warnings)?;
+    let client = Port { reader, names: &CLIENT, listen: &listen_client, dials_https: false };
+    let peer = Port { reader, names: &PEER, listen: &listen_peer, dials_https };
+    let (client_tls, peer_tls) = (client.read(warnings)?, peer.read(warnings)?);
+    client.reject_plain_urls(&addresses.listen_client)?;
+    peer.reject_plain_urls(&addresses.listen_peer)?;
     let oldest = reader.read("tls-min-version", "TLS1.2", version)?;
     let newest = reader.read("tls-max-version", "TLS1.3", version)?;
     if oldest > newest {
@@ -81,8 +87,8 @@ pub fn tls<'u>(
     }
     let years = reader.number("self-signed-cert-validity", 1, 1, VALIDITY_YEARS_MAX)?;
     Ok(TlsSettings {
-        client,
-        peer,
+        client: client_tls,
+        peer: peer_tls,
         min_version: oldest,
         max_version: newest,
         cipher_suites: cipher_suites(reader, oldest, warnings)?,
@@ -214,6 +220,23 @@ impl Port<'_> {
             }
             (first, _) => Ok(first.map_or(AllowedCertNames::All, |(_, _, allowed)| allowed)),
         }
+    }
+
+    /// Rejects settings that admit only some callers, if the network reaches one of `urls` without TLS.
+    fn reject_plain_urls(&self, urls: &[String]) -> Result<(), ConfigError> {
+        let Some(url) = urls.iter().find(|url| !has_tls(url) && !is_local(url)) else { return Ok(()) };
+        let names = self.names;
+        let is_given = |name: &&str| self.reader.sources.get(name).is_some_and(|given| !given.text.is_empty());
+        // Members also verify one another with their CA, so they need it while they move from http to https.
+        let authorities = (!names.is_for_peers).then_some(names.trusted);
+        let lists = [names.allowed_cn, Some(names.allowed_hosts), Some(names.allowed_uris), Some(names.revoked)];
+        let demands_names = self.reader.read(names.auth, "false", values::switch)? == Switch::On;
+        let mut restrictions = lists.into_iter().chain([authorities]).flatten().filter(is_given);
+        let Some(name) = demands_names.then_some(names.auth).or_else(|| restrictions.next()) else { return Ok(()) };
+        Err(ConfigError::Conflict(format!(
+            "--{name} does not protect {url}, which has no TLS; use https there or a loopback address, or remove \
+             --{name} until all callers use https (docs/operate/tls.md#moving-to-tls)"
+        )))
     }
 
     fn check_urls(&self, port: PortTlsSettings, warnings: &mut Vec<String>) -> Result<PortTlsSettings, ConfigError> {

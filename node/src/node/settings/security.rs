@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use holdfast_base::env::Disk;
-use holdfast_base::types::{ServerCertSource, has_tls, unix_socket_path};
+use holdfast_base::types::{ServerCertSource, has_tls, is_local};
 use holdfast_store::auth::HASH_COST_DEFAULT;
 
 use super::Settings;
@@ -28,12 +28,6 @@ impl Settings {
             ]
         })
     }
-}
-
-fn is_local(url: &str) -> bool {
-    let authority = url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/');
-    let is_loopback = authority.parse().is_ok_and(|address: std::net::SocketAddr| address.ip().is_loopback());
-    is_loopback || authority.starts_with("localhost:") || unix_socket_path(url).is_some()
 }
 
 fn client_tls(settings: &Settings) -> Option<String> {

@@ -30,4 +30,4 @@ pub use tls::{
     AllowedCertNames, ClientCertPolicy, KeyPairFiles, PortTlsSettings, ServerCertSource, TlsSettings, TlsVersion,
     UserNameField,
 };
-pub use url::{has_tls, unix_socket_path};
+pub use url::{has_tls, is_local, unix_socket_path};
