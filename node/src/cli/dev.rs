@@ -95,9 +95,6 @@ fn plans(data_dir: &Path, first_port: u16, log_level: &str) -> Vec<MemberPlan> {
             ("initial-cluster", members.join(",")),
             ("initial-cluster-token", "holdfast-dev".to_owned()),
             ("archive-url", data_dir.join(ARCHIVE_DIR).display().to_string()),
-            // Keeps out the web pages in the user's browser.
-            ("host-whitelist", "127.0.0.1,localhost".to_owned()),
-            ("cors", (0..MEMBERS).map(client_url).collect::<Vec<_>>().join(",")),
             ("allow-gameday", "true".to_owned()),
             ("log-format", "console".to_owned()),
             ("log-level", log_level.to_owned()),

@@ -80,9 +80,14 @@ pub const SETTINGS: &[FlagSpec] = &[
         ADDRESSES,
         "cors",
         "ORIGINS",
-        "Origins of web pages that may use the API, like https://a.example; * is all [default: *]",
+        "Origins of other web pages that may use the API, like https://a.example; * is all [default: none]",
     ),
-    value(ADDRESSES, "host-whitelist", "HOSTS", "Accepted host names over HTTP without TLS; * is all [default: *]"),
+    value(
+        ADDRESSES,
+        "host-whitelist",
+        "HOSTS",
+        "The only hosts that HTTP clients may name; * is all [default: browsers only the member's own, others all]",
+    ),
     value(
         CLUSTER,
         "join",

@@ -3,15 +3,18 @@
 use super::values::{InvalidValue, expected};
 use crate::gateway::AllowList;
 
-/// As in etcd, an empty list allows everyone.
+/// An empty list is the default. In etcd it allows everyone, so that an unset variable would open the member.
 fn parse_allow_list(text: &str, is_good: impl Fn(&str) -> bool, wanted: &str) -> Result<AllowList, InvalidValue> {
     let names: Vec<&str> = text.split(',').map(str::trim).filter(|name| !name.is_empty()).collect();
-    if names.is_empty() || names.contains(&"*") {
+    if names.is_empty() {
+        return Ok(AllowList::Unset);
+    }
+    if names.contains(&"*") {
         return Ok(AllowList::Everyone);
     }
     match names.iter().find(|name| !is_good(name)) {
         Some(name) => expected(format!("{wanted}, separated by commas; invalid: {name:?}")),
-        None => Ok(AllowList::Only(names.into_iter().map(str::to_owned).collect())),
+        None => Ok(AllowList::Only(names.into_iter().map(str::to_ascii_lowercase).collect())),
     }
 }
 
@@ -40,11 +43,12 @@ mod tests {
     }
 
     #[test]
-    fn empty_list_or_star_allows_everyone() {
-        for text in ["*", "", " ", "https://a.b,*"] {
+    fn only_a_star_allows_everyone() {
+        for text in ["*", "https://a.b,*"] {
             assert_eq!(origins(text), Ok(AllowList::Everyone), "{text:?}");
         }
         assert_eq!(hosts("*"), Ok(AllowList::Everyone));
+        assert_eq!((origins(""), hosts(" ")), (Ok(AllowList::Unset), Ok(AllowList::Unset)));
     }
 
     #[test]

@@ -1,10 +1,13 @@
-//! CORS and the host whitelist.
+//! Keeps web pages from using a member through a browser that reaches it.
 //!
-//! `--host-whitelist` prevents DNS rebinding (CVE-2018-5702): web pages can make a browser resolve their host name to
-//! 127.0.0.1 and send requests to a local node.
+//! ```text
+//!   a page of another origin sends a request    403, unless it only reads, and then the browser hides the answer
+//!   a page resolves its own name to a member    421, unless the name is the member's (DNS rebinding, CVE-2018-5702)
+//! ```
 //!
-//! CORS headers only hide the answer from a page: browsers send a POST of `text/plain` without a preflight. So `--cors`
-//! also rejects the requests of other origins, unless their method changes nothing.
+//! CORS headers alone are not enough: browsers send a POST of `text/plain` without a preflight. [`PageRules`] guards
+//! every port from the start, and affects only browsers. [`with_access_rules`] adds the CORS headers, and applies an
+//! explicit `--host-whitelist` to all HTTP clients, as etcd does.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,18 +20,23 @@ use axum::response::{IntoResponse, Response};
 use holdfast_base::rt;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 
+use crate::net;
+
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum AllowList {
+    /// Only this member's own origin or names, for browsers.
     #[default]
+    Unset,
     Everyone,
     Only(BTreeSet<String>),
 }
 
 impl AllowList {
-    fn allows(&self, who: &str) -> bool {
+    fn lists(&self, who: &str) -> bool {
         match self {
+            AllowList::Unset => false,
             AllowList::Everyone => true,
             AllowList::Only(names) => names.contains(who),
         }
@@ -43,9 +51,64 @@ pub struct HttpAccess {
     pub hosts: AllowList,
 }
 
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct PageRules {
+    rules: Arc<AccessRules>,
+    /// Of the advertised URLs, in lower case.
+    own_hosts: Arc<[String]>,
+}
+
+impl PageRules {
+    pub fn new(access: &HttpAccess, advertised_urls: &[String]) -> Self {
+        let host_of = |url: &String| Some(url.parse::<http::Uri>().ok()?.host()?.to_ascii_lowercase());
+        let own_hosts = advertised_urls.iter().filter_map(host_of).collect();
+        Self { rules: AccessRules::new(access.clone()), own_hosts }
+    }
+
+    pub fn guard(&self, routes: net::Handler) -> net::Handler {
+        let rules = self.clone();
+        net::Handler::new(move |request| match rules.rejection(&request) {
+            Some(rejection) => Box::pin(std::future::ready(Ok(rejection.map(tonic::body::Body::new)))),
+            None => routes.handle(request),
+        })
+    }
+
+    fn rejection<B>(&self, request: &Request<B>) -> Option<Response> {
+        let (headers, access) = (request.headers(), &self.rules.access);
+        // Browsers send gRPC only after a preflight and over TLS. A call that is passed on has its client's headers.
+        let is_grpc = request.version() == http::Version::HTTP_2 && net::is_grpc(headers);
+        if is_grpc || !is_from_browser(headers) || allowed_origin(&access.origins, headers).is_some() {
+            return None;
+        }
+        // The handshake of a WebSocket is a GET, and CORS does not hide its answers.
+        let only_reads = request.method().is_safe() && !headers.contains_key(header::UPGRADE);
+        if !only_reads && is_cross_origin(request) {
+            return Some(
+                (StatusCode::FORBIDDEN, "origin not allowed; add it to --cors of this member\n").into_response(),
+            );
+        }
+        // With TLS the browser has checked the name against the certificate.
+        let has_tls = request.uri().scheme() == Some(&http::uri::Scheme::HTTPS);
+        let host = host(request);
+        let is_own = has_tls || cannot_be_rebound(&host) || self.own_hosts.contains(&host);
+        (!is_own && !access.hosts.lists(&host)).then(|| self.rules.reject_host(&host))
+    }
+}
+
+/// A page cannot remove the origin from a POST. A GET to its own origin has none, but all browsers name Gecko.
+fn is_from_browser(headers: &HeaderMap) -> bool {
+    let names_gecko = |agent: &HeaderValue| agent.as_bytes().windows(5).any(|word| word == b"Gecko");
+    headers.contains_key(header::ORIGIN) || headers.get(header::USER_AGENT).is_some_and(names_gecko)
+}
+
+/// Browsers query no name server for these.
+fn cannot_be_rebound(host: &str) -> bool {
+    host == "localhost" || host.parse::<std::net::IpAddr>().is_ok()
+}
+
 pub fn with_access_rules(http: Router, access: HttpAccess) -> Router {
-    let rules = AccessRules { access, rejection_log_limit: rt::LogLimit::new(LOG_INTERVAL) };
-    http.layer(middleware::from_fn_with_state(Arc::new(rules), check))
+    http.layer(middleware::from_fn_with_state(AccessRules::new(access), check))
 }
 
 struct AccessRules {
@@ -53,19 +116,31 @@ struct AccessRules {
     rejection_log_limit: rt::LogLimit,
 }
 
+impl AccessRules {
+    fn new(access: HttpAccess) -> Arc<Self> {
+        Arc::new(Self { access, rejection_log_limit: rt::LogLimit::new(LOG_INTERVAL) })
+    }
+
+    fn reject_host(&self, host: &str) -> Response {
+        if let Some(suppressed) = self.rejection_log_limit.admit(rt::now()) {
+            tracing::warn!(host, suppressed, doc = "docs/operate/status.md#web-pages", "host not whitelisted");
+        }
+        let text = format!(
+            "host not whitelisted: {host:?}; use a known host name, or start this member with \
+             --host-whitelist={host}, followed by all other names and addresses that HTTP clients use.\n\
+             The list protects against DNS rebinding (CVE-2018-5702).\n"
+        );
+        (StatusCode::MISDIRECTED_REQUEST, text).into_response()
+    }
+}
+
 async fn check(State(rules): State<Arc<AccessRules>>, request: Request, next: Next) -> Response {
     let access = &rules.access;
     let host = host(&request);
-    if !access.hosts.allows(&host) {
-        if let Some(suppressed) = rules.rejection_log_limit.admit(rt::now()) {
-            tracing::warn!(host, suppressed, doc = "docs/operate/status.md#curl-and-grpcurl", "host not whitelisted");
-        }
-        return (StatusCode::MISDIRECTED_REQUEST, unknown_host(&host)).into_response();
+    if access.hosts != AllowList::Unset && !access.hosts.lists(&host) {
+        return rules.reject_host(&host);
     }
     let origin = allowed_origin(&access.origins, request.headers());
-    if origin.is_none() && !request.method().is_safe() && is_cross_origin(&request) {
-        return (StatusCode::FORBIDDEN, "origin not allowed; add it to --cors of this member\n").into_response();
-    }
     // CORS preflight.
     let mut response =
         if request.method() == Method::OPTIONS { StatusCode::OK.into_response() } else { next.run(request).await };
@@ -83,15 +158,15 @@ async fn check(State(rules): State<Arc<AccessRules>>, request: Request, next: Ne
 fn allowed_origin(origins: &AllowList, headers: &HeaderMap) -> Option<HeaderValue> {
     match origins {
         AllowList::Everyone => Some(HeaderValue::from_static("*")),
-        AllowList::Only(_) => {
+        AllowList::Unset | AllowList::Only(_) => {
             let origin = headers.get(header::ORIGIN)?;
-            origin.to_str().is_ok_and(|text| origins.allows(text)).then(|| origin.clone())
+            origin.to_str().is_ok_and(|text| origins.lists(text)).then(|| origin.clone())
         }
     }
 }
 
 /// Whether a page sent the request that this member has not served. Other clients send no origin.
-fn is_cross_origin(request: &Request) -> bool {
+fn is_cross_origin<B>(request: &Request<B>) -> bool {
     let Some(origin) = request.headers().get(header::ORIGIN) else { return false };
     // Also right behind a proxy that replaces the host. Browsers send it only over TLS and to localhost.
     if let Some(site) = request.headers().get("sec-fetch-site") {
@@ -100,38 +175,30 @@ fn is_cross_origin(request: &Request) -> bool {
     origin.to_str().ok().and_then(|origin| origin.split_once("://")).is_none_or(|(_, it)| it != authority(request))
 }
 
-fn authority(request: &Request) -> &str {
+fn authority<B>(request: &Request<B>) -> &str {
     let named = request.uri().authority().map(http::uri::Authority::as_str);
     named.or_else(|| request.headers().get(header::HOST)?.to_str().ok()).unwrap_or_default()
 }
 
-/// Without the port.
-fn host(request: &Request) -> String {
+/// Without the port, in lower case.
+fn host<B>(request: &Request<B>) -> String {
     let named = authority(request);
     let host = match named.rsplit_once(':') {
         // A bare IPv6 address has colons; with a port it is in brackets.
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) && !is_bare_ipv6(named) => host,
         _ => named,
     };
-    host.trim_start_matches('[').trim_end_matches(']').to_owned()
+    host.trim_start_matches('[').trim_end_matches(']').to_ascii_lowercase()
 }
 
 fn is_bare_ipv6(named: &str) -> bool {
     named.parse::<std::net::Ipv6Addr>().is_ok()
 }
 
-fn unknown_host(host: &str) -> String {
-    format!(
-        "host not whitelisted: {host:?}; use a known host name, or start this member with \
-         --host-whitelist={host}.\nThe list protects against DNS rebinding (CVE-2018-5702).\n"
-    )
-}
-
 #[cfg(test)]
 mod tests {
-    use axum::body::Body;
-    use axum::routing::get;
-    use tower::ServiceExt;
+    use axum::routing::any;
+    use tonic::body::Body;
 
     use super::*;
 
@@ -140,12 +207,13 @@ mod tests {
     }
 
     async fn send_request(access: HttpAccess, method: Method, headers: &[(&str, &str)]) -> Response {
-        let routes = with_access_rules(Router::new().route("/x", get(|| async { "here" })), access);
+        let pages = PageRules::new(&access, &["http://N1.example:2379".to_owned()]);
+        let routes = pages.guard(with_access_rules(Router::new().route("/x", any(|| async { "here" })), access).into());
         let mut request = Request::builder().method(method).uri("/x");
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        routes.oneshot(request.body(Body::empty()).unwrap()).await.unwrap()
+        routes.handle(request.body(Body::empty()).unwrap()).await.into_response()
     }
 
     fn cors(response: &Response) -> Option<&str> {
@@ -153,10 +221,37 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_origins_are_allowed_by_default() {
-        let response = send_request(HttpAccess::default(), Method::GET, &[]).await;
+    async fn by_default_only_the_own_pages_and_other_programs_are_served() {
+        const FIREFOX: (&str, &str) = ("user-agent", "Mozilla/5.0 (X11; rv:140.0) Gecko/20100101 Firefox/140.0");
+        let (get, post) = (&Method::GET, &Method::POST);
+        let cases: [(_, &[(&str, &str)], _); 12] = [
+            (post, &[("host", "any.example")], 200),
+            (post, &[("host", "any.example"), ("user-agent", "Mozilla/5.0 (Windows NT 10.0) PowerShell/7.5")], 200),
+            (post, &[("host", "localhost:1"), ("origin", "http://localhost:1")], 200),
+            (post, &[("host", "[::1]:1"), ("origin", "http://[::1]:1")], 200),
+            (post, &[("host", "n1.example:1"), ("origin", "http://n1.example:1")], 200),
+            (post, &[("host", "localhost:1"), ("origin", "http://localhost:2")], 403),
+            (post, &[("host", "localhost:1"), ("origin", "null")], 403),
+            (get, &[("host", "localhost:1"), ("origin", "http://other.example"), ("upgrade", "websocket")], 403),
+            (get, &[("host", "localhost:1"), ("origin", "http://other.example")], 200),
+            (&Method::OPTIONS, &[("host", "localhost:1"), ("origin", "http://other.example")], 200),
+            (post, &[("host", "rebound.example:1"), ("origin", "http://rebound.example:1")], 421),
+            (get, &[("host", "rebound.example:1"), FIREFOX], 421),
+        ];
+        for (method, headers, status) in cases {
+            let response = send_request(HttpAccess::default(), method.clone(), headers).await;
+            assert_eq!((response.status().as_u16(), cors(&response)), (status, None), "{method} {headers:?}");
+        }
+        let listed = HttpAccess { hosts: only(&["db.example"]), ..HttpAccess::default() };
+        assert_eq!(send_request(listed, Method::GET, &[("host", "db.example"), FIREFOX]).await.status(), 200);
+    }
+
+    #[tokio::test]
+    async fn star_allows_all_origins() {
+        let access = HttpAccess { origins: AllowList::Everyone, ..HttpAccess::default() };
+        let response = send_request(access.clone(), Method::POST, &[("origin", "https://a.b")]).await;
         assert_eq!((response.status().as_u16(), cors(&response)), (200, Some("*")));
-        let preflight = send_request(HttpAccess::default(), Method::OPTIONS, &[]).await;
+        let preflight = send_request(access, Method::OPTIONS, &[]).await;
         assert_eq!((preflight.status().as_u16(), cors(&preflight)), (200, Some("*")));
         let methods = preflight.headers().get("access-control-allow-methods").unwrap();
         assert_eq!(methods, "POST, GET, OPTIONS, PUT, DELETE");
@@ -167,7 +262,7 @@ mod tests {
         let access = HttpAccess { origins: only(&["https://a.b"]), ..HttpAccess::default() };
         let good = send_request(access.clone(), Method::GET, &[("origin", "https://a.b")]).await;
         assert_eq!(cors(&good), Some("https://a.b"));
-        for headers in [&[("origin", "https://c.d")][..], &[]] {
+        for headers in [&[("origin", "https://c.d"), ("host", "localhost")][..], &[]] {
             let other = send_request(access.clone(), Method::GET, headers).await;
             assert_eq!((other.status().as_u16(), cors(&other)), (200, None), "the browser keeps the answer to itself");
         }

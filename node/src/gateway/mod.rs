@@ -3,7 +3,7 @@
 //! ```text
 //!   POST /v3/kv/put {"key":"Zm9v","value":"YmFy"}
 //!        |
-//!     access    CORS, host whitelist                          (for all HTTP routes)
+//!     access    origins and host names of web pages           (for all ports)
 //!     methods   /v3/kv/put -> etcdserverpb.KV/Put, its message types and streaming kind
 //!     body      one message, or a stream of them, with size limits (request_body.rs)
 //!     json      {"key":"Zm9v"} -> PutRequest, by its descriptor
@@ -37,7 +37,7 @@ use tonic::{Code, Status};
 
 use crate::net;
 
-pub use access::{AllowList, HttpAccess, with_access_rules};
+pub use access::{AllowList, HttpAccess, PageRules, with_access_rules};
 
 use holdfast_base::metrics::{GatewayMetrics, Metrics};
 use holdfast_base::rt;

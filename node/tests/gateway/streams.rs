@@ -202,6 +202,10 @@ async fn pages_reach_neither_grpc_nor_the_peer_port() {
         assert_eq!(answer.status, 505, "{path} as {content_type}");
     }
     assert_eq!(peer_port.request("GET", "/version", &[], "").await.status, 200);
+    let page = [("origin", "https://b.example"), ("content-type", "text/plain")];
+    let read = server.web.request("GET", "/metrics", &page, "").await;
+    assert!(!read.headers.contains_key("access-control-allow-origin"), "by default no page gets an answer");
+    assert_eq!(server.web.request("POST", "/v3/kv/put", &page, r#"{"key":"YQ=="}"#).await.status, 403);
     server.node.stop().await;
 }
 
