@@ -47,7 +47,7 @@ impl Caller {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Needs {
     Nothing,
-    /// Any valid token or certificate.
+    /// Any valid token or certificate. Only in etcd.
     Credentials,
     User,
     Read,
@@ -184,7 +184,7 @@ fn key_rows() -> Vec<Row> {
         "LeaseRevoke" Write pb::LeaseRevokeRequest { id: LEASE };
         "LeaseKeepAlive" Write pb::LeaseKeepAliveRequest { id: LEASE };
         "LeaseKeepAlive without keys" User pb::LeaseKeepAliveRequest { id: LEASE + 1 };
-        "LeaseTimeToLive" Credentials pb::LeaseTimeToLiveRequest { id: LEASE };
+        "LeaseTimeToLive" User pb::LeaseTimeToLiveRequest { id: LEASE };
         "LeaseTimeToLive keys" Read pb::LeaseTimeToLiveRequest { id: LEASE, keys: true };
         "LeaseLeases" Read pb::LeaseLeasesRequest {};
     };
@@ -226,7 +226,7 @@ fn recipe_rows() -> Vec<Row> {
 
 fn operator_rows(peer_url: &str) -> Vec<Row> {
     let cluster = rows! { "etcdserverpb.Cluster":
-        "MemberList" Credentials pb::MemberListRequest {};
+        "MemberList" User pb::MemberListRequest {};
         "MemberAdd" Operator pb::MemberAddRequest { peer_ur_ls: vec![peer_url.to_owned()], is_learner: true };
         "MemberRemove" Operator pb::MemberRemoveRequest { id: 1 };
         "MemberUpdate" Operator pb::MemberUpdateRequest { id: 1, peer_ur_ls: vec![peer_url.to_owned()] };
@@ -234,7 +234,7 @@ fn operator_rows(peer_url: &str) -> Vec<Row> {
     };
     let maintenance = rows! { "etcdserverpb.Maintenance":
         "Status" Nothing pb::StatusRequest {};
-        "Alarm list" Credentials pb::AlarmRequest {};
+        "Alarm list" User pb::AlarmRequest {};
         "Alarm disarm" Operator pb::AlarmRequest { action: pb::alarm_request::AlarmAction::Deactivate.into() };
         "Defragment" Operator pb::DefragmentRequest {};
         "Hash" Root pb::HashRequest {};
@@ -246,15 +246,15 @@ fn operator_rows(peer_url: &str) -> Vec<Row> {
     let with_empty_request = [
         ("grpc.health.v1.Health", "Check Watch", Needs::Nothing),
         ("holdfast.v1.Topology", "Describe", Needs::Nothing),
-        ("holdfast.v1.Topology", "Topology", Needs::Credentials),
-        ("holdfast.v1.Operations", "Traffic", Needs::Credentials),
+        ("holdfast.v1.Topology", "Topology", Needs::User),
+        ("holdfast.v1.Operations", "Traffic", Needs::User),
         ("holdfast.v1.Operations", "Events Security", Needs::Monitor),
         ("holdfast.v1.Operations", "RecordEvent InjectFault", Needs::Operator),
-        ("holdfast.v1.Backup", "FindRevision", Needs::Credentials),
+        ("holdfast.v1.Backup", "FindRevision", Needs::User),
         ("holdfast.v1.Backup", "Status List", Needs::Monitor),
         ("holdfast.v1.Backup", "Verify CreateBase Prune Doctor Drill", Needs::Backup),
         ("holdfast.v1.Backup", "ReadKeys ReadHistory Keyring", Needs::Root),
-        ("holdfast.v1.Replication", "Status", Needs::Credentials),
+        ("holdfast.v1.Replication", "Status", Needs::User),
         ("holdfast.v1.Replication", "Demote Decline Promote LostWrites", Needs::Root),
         ("holdfast.v1.Migration", "Start Verify Cutover Abort Finish", Needs::Root),
         ("holdfast.v1.Migration", "Status", Needs::Monitor),

@@ -42,6 +42,8 @@ const EXPIRED_REMOVED_MAX: usize = 4;
 const PUBLISH_KEY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Logins wait in a queue before any check, so they must be small. No token could carry a longer name.
 const LOGIN_BYTES_MAX: usize = 8 * 1024;
+/// Of a caller with a certificate, which no change of a password outdates.
+const CERTIFICATE_AUTH_REVISION: u64 = u64::MAX;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Credentials {
@@ -181,7 +183,7 @@ impl Authenticator {
             // Also while authentication is disabled here, because an earlier entry of the log may have enabled it. No
             // password is involved, so no change of the user outdates a certificate.
             Credentials::Certificate(name) => {
-                Ok(Caller::User(UserIdentity { user: name.as_str().into(), auth_revision: u64::MAX }))
+                Ok(Caller::User(UserIdentity { user: name.as_str().into(), auth_revision: CERTIFICATE_AUTH_REVISION }))
             }
             Credentials::Token(_) if !is_enabled && !self.is_newer_than_state(credentials) => Ok(Caller::Anonymous),
             Credentials::Token(token) => match self.check_token(token)? {
@@ -222,7 +224,20 @@ impl Authenticator {
         }
     }
 
-    /// Same, from the local state only.
+    /// Checks that `caller` is a user. A valid token shows that, but a certificate may outlive its user, or never have
+    /// had one. Where the state is unreadable, a certificate is enough, so that operators can diagnose that member.
+    pub async fn require_user(&self, caller: &Caller, deadline: Deadline) -> Result<(), Status> {
+        let member = &self.inner.member;
+        let is_missing = |name: &str| matches!(auth::user(member.store().engine().view().as_ref(), name), Ok(None));
+        let is_doubtful = member.auth_cache().is_enabled()
+            && match caller {
+                Caller::User(it) => it.auth_revision == CERTIFICATE_AUTH_REVISION && is_missing(&it.user),
+                Caller::Anonymous | Caller::Internal => true,
+            };
+        if is_doubtful { self.authorize(caller, &[RequiredAccess::User], deadline).await } else { Ok(()) }
+    }
+
+    /// Like [`Self::authorize`], from the local state only.
     pub fn authorize_locally(&self, caller: &Caller, needs: &[RequiredAccess]) -> Result<(), Status> {
         let engine = self.inner.member.store().engine();
         authorize_in(engine.view().as_ref(), caller, needs)

@@ -32,7 +32,7 @@ use holdfast_base::metrics::{GrpcMetrics, MethodMetrics, ReplicationMetrics, Rpc
 use holdfast_base::rt;
 use holdfast_base::types::RequestClass;
 use holdfast_proto::metadata::REQUIRE_LEADER;
-use holdfast_store::auth::{BuiltinRole, Caller, RequiredAccess};
+use holdfast_store::auth::{BuiltinRole, Caller};
 use parking_lot::Mutex;
 use prost::Message;
 use tonic::metadata::MetadataMap;
@@ -415,6 +415,7 @@ impl RpcMethod {
         };
         match identified {
             Ok(call) => {
+                call_record.is_admin_action = self.required_role.is_for_changes();
                 let (rpc, user, load_seed) = (self.clone(), call.caller.user().cloned(), call_record.id << 32);
                 Ok((call_record, StreamCaller { rpc, credentials, source, rotations, user, load_seed }))
             }
@@ -454,8 +455,11 @@ impl RpcMethod {
                 context.read_barrier(&CallContext { caller: caller.clone(), ..call.clone() }).await?;
             }
             authenticator.authorize(&caller, &[need], call.deadline).await?;
-        } else if self.required_role == RequiredRole::User && !matches!(caller, Caller::User(_)) {
-            authenticator.authorize(&caller, &[RequiredAccess::User], call.deadline).await?;
+        } else if self.required_role == RequiredRole::User {
+            // A write checks its user later, where a missing leader has an error of its own.
+            if self.class != MethodClass::Write || !matches!(caller, Caller::User(_)) {
+                authenticator.require_user(&caller, call.deadline).await?;
+            }
         }
         Ok(CallContext { caller, ..call })
     }
