@@ -24,13 +24,12 @@ advertise-client-urls: http://n1.example.internal:2379
 # Additional client ports, for scripts that separate HTTP from gRPC. All client ports serve both.
 # listen-client-http-urls: http://127.0.0.1:2382
 
-# Allowed web origins and host names for requests over HTTP; `*` allows all, as in etcd. Restrict them if browsers can
-# reach this member: a web page could resolve its own host name to the member's address (DNS rebinding).
+# Origins of other web pages that may use the API; by default none. And the only hosts that HTTP clients may name; by
+# default browsers may use this member's own names and addresses, and other programs any.
 # cors: https://console.example.internal
 # host-whitelist: n1.example.internal,localhost
 
-# Listen address for other members, and the URL that they use. Do not expose the port without TLS: any client could act
-# as a member.
+# Listen address for other members, and the URL that they use. With authentication on, it serves only members.
 listen-peer-urls: http://0.0.0.0:2380
 initial-advertise-peer-urls: http://n1.example.internal:2380
 

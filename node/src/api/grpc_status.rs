@@ -69,6 +69,7 @@ texts! {
     too_many_requests = ResourceExhausted, "etcdserver: too many requests";
     response_too_large = ResourceExhausted, "holdfast: response too large; request fewer keys";
     records_full = ResourceExhausted, "holdfast: too many idempotency records";
+    last_data_voter = FailedPrecondition, "holdfast: last voter with data; add another one first";
     storage_limit = ResourceExhausted, "holdfast: storage limit reached";
     lease_not_found = NotFound, "etcdserver: requested lease not found";
     member_not_found = NotFound, "etcdserver: member not found";
@@ -343,6 +344,7 @@ impl From<MemberChangeError> for Status {
             MemberChangeError::NotFound => member_not_found(),
             MemberChangeError::IdExists => member_id_exists(),
             MemberChangeError::PeerUrlExists => peer_urls_exist(),
+            MemberChangeError::PlainPeerUrl => Status::invalid_argument(format!("holdfast: {rejection}")),
             MemberChangeError::Decommissioned => Status::failed_precondition("holdfast: member was decommissioned"),
             MemberChangeError::AmbiguousName => {
                 Status::failed_precondition("holdfast: several voters have this name; use the member's ID")
@@ -352,9 +354,7 @@ impl From<MemberChangeError> for Status {
             MemberChangeError::TooManyLearners => too_many_learners(),
             MemberChangeError::TooFewStarted => too_few_started(),
             MemberChangeError::UnhealthyCluster => unhealthy_cluster(),
-            MemberChangeError::LastDataVoter => {
-                Status::failed_precondition("holdfast: last voter with data; add another one first")
-            }
+            MemberChangeError::LastDataVoter => last_data_voter(),
             MemberChangeError::InProgress => change_in_progress(),
             MemberChangeError::StaleIncarnation => member_id_exists(),
             MemberChangeError::FeatureLevelUnsupported => feature_level_unsupported(),

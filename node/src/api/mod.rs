@@ -78,6 +78,7 @@ pub use call::authenticator::FromGateway;
 pub use call::client_kind::ClientKind;
 pub use etcd::snapshot_stream::remove_leftover_checkpoints;
 pub use grpc_status::starting;
+pub use peer::gate::{PeerGate, not_proven};
 pub use proxy::InboundCalls;
 pub use wire::large_response::EncodedResponse;
 pub use wire::pieces::PieceWriter;
@@ -176,7 +177,7 @@ pub fn client_services(options: &ApiOptions) -> ClientServices {
     let election = ElectionServer::new(etcd::recipes::election::ElectionService::new(&context, recipes, options));
     let cluster = ClusterServer::new(etcd::cluster::ClusterService::new(&context, options));
     let maintenance = MaintenanceServer::new(etcd::maintenance::MaintenanceService::new(&context, options));
-    let auth = AuthServer::new(etcd::auth::AuthService::new(&context, options));
+    let auth = AuthServer::new(etcd::auth::AuthService::new(&context));
     let topology = TopologyServer::new(holdfast::topology::TopologyService::new(&context, options));
     let members = MembersServer::new(holdfast::members::MembersService::new(&context, options));
     let upgrade = UpgradeServer::new(holdfast::upgrade::UpgradeService::new(&context, options));
@@ -234,11 +235,11 @@ pub fn message_bytes_max(limits: &Limits) -> usize {
 }
 
 /// Services of the peer port.
-pub fn peer_routes(clients: &ClientServices, raft: RaftService, http: axum::Router) -> net::Handler {
+pub fn peer_routes(clients: &ClientServices, gate: PeerGate, raft: RaftService, http: axum::Router) -> net::Handler {
     let components = &clients.components;
     let bytes_max = PEER_MESSAGE_BYTES_MAX;
     let raft = RaftServer::new(raft).max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
-    let peer = PeerServer::new(peer::PeerService::new(components));
+    let peer = PeerServer::new(peer::PeerService::new(&clients.context, components));
     let peer = peer.max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
     let peer_scrub = PeerScrubServer::new(peer::scrub::PeerScrubService::new(components));
     let archiver = ArchiverServer::new(holdfast::backup::ArchiverService {
@@ -256,7 +257,7 @@ pub fn peer_routes(clients: &ClientServices, raft: RaftService, http: axum::Rout
         .add_service(monitor);
     let services = with_unknown_methods(services);
     let (context, calls) = (clients.context.clone(), clients.inbound_calls.clone());
-    with_http(proxy::accept_proxied(context, calls, clients.proxied.clone(), services), http)
+    with_http(gate.guard(proxy::accept_proxied(context, calls, clients.proxied.clone(), services)), http)
 }
 
 /// Serves gRPC and plain HTTP on one port.

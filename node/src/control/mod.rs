@@ -18,7 +18,7 @@ pub mod space;
 pub use compaction::Compaction;
 pub use leadership::{LeadershipController, TransferReason};
 pub use membership::{
-    Membership, STALE_INCARNATION, STILL_RUNNING, change_error_from_name, change_error_name, change_from_wire,
-    join_change, publish_change,
+    Membership, NOT_PROVEN, STALE_INCARNATION, STILL_RUNNING, change_error_from_name, change_error_name,
+    change_from_wire, join_change, publish_change,
 };
 pub use space::{Space, start_reserve};

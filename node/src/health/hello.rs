@@ -103,6 +103,7 @@ impl Health {
             is_apply_stalled: self.apply_lag.is_stalled(),
             is_replaying: self.is_replaying(),
             secret_digest: self.member.peers().secrets().own_digest(),
+            requires_proofs: self.member.requires_peer_proofs(),
             missing_entries: self.missing_entries(),
             transfers: self.member.replica().snapshot_transfers(),
             snapshot_rejection: self

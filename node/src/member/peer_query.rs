@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_base::rt;
-use holdfast_base::types::MemberId;
+use holdfast_base::types::{FeatureLevel, MemberId};
 use holdfast_proto::peer;
 use tonic::Status;
 
@@ -22,6 +22,11 @@ pub struct PeerAnswers<T> {
 }
 
 impl Member {
+    /// Whether only members may call the peer port, as of the applied state. An unreadable level counts as the newest.
+    pub fn requires_peer_proofs(&self) -> bool {
+        self.auth_cache().is_enabled() && !self.feature_level().is_ok_and(|level| level < FeatureLevel::PEER_PROOFS)
+    }
+
     /// Whether the member has this secret. Queries it before a denial, because it may have restarted.
     pub async fn has_secret(&self, member: MemberId, secret: &[u8]) -> bool {
         let secrets = self.peers().secrets();

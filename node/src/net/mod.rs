@@ -8,6 +8,8 @@
 //!   sim/      replaces all of these in the simulator
 //! ```
 //!
+//! `peer_proofs.rs` shows a member from which peer URL a call comes.
+//!
 //! Simulated and real nodes use the same tonic clients and servers. Only the transport differs: HTTP frames on a
 //! simulated link, or HTTP/2 over TCP.
 
@@ -21,6 +23,7 @@ mod http2;
 mod injected_faults;
 #[cfg(not(madsim))]
 mod limits;
+mod peer_proofs;
 #[cfg(not(madsim))]
 mod server;
 #[cfg(madsim)]
@@ -33,11 +36,13 @@ use std::{fmt, io};
 use holdfast_base::memory::{MemoryBudget, Share};
 use holdfast_base::rt::KeyedLogLimit;
 use holdfast_base::tls::PeerTls;
+use holdfast_base::types::MemberId;
 use tonic::Status;
 use tonic::body::Body;
 
 pub use self::grpc_timeout::{TIMEOUT_HEADER, deadline_exceeded, parse_timeout, timeout_of};
 pub use self::handler::{Handler, is_grpc};
+pub use self::peer_proofs::{PeerProofs, PresentedProof, ProofDigest};
 #[cfg(madsim)]
 pub use self::sim::{
     BoundListener, ClosedWindow, Connections, Resolver, bind, bind_unix, call_memory, connect, connect_for, get_page,
@@ -59,17 +64,31 @@ pub type Channel = tower::util::BoxCloneSyncService<http::Request<Body>, http::R
 
 /// What all connections to other members share. The default has no TLS. Cheap to clone.
 #[derive(Clone, Default)]
-#[cfg_attr(madsim, expect(dead_code, reason = "simulated links have no TLS"))]
+#[cfg_attr(madsim, expect(dead_code, reason = "simulated links have no TLS handshakes that fail"))]
 pub struct Dialer {
     tls: PeerTls,
     resolver: Resolver,
     /// Limits log lines by the member's address.
     failures: KeyedLogLimit<String>,
+    proofs: PeerProofs,
 }
 
 impl Dialer {
     pub fn new(tls: PeerTls) -> Self {
-        Self { tls, ..Self::default() }
+        Self { tls, proofs: PeerProofs::generate(), ..Self::default() }
+    }
+
+    pub fn has_tls(&self) -> bool {
+        self.tls.config().is_some()
+    }
+
+    pub fn proofs(&self) -> &PeerProofs {
+        &self.proofs
+    }
+
+    /// Like [`connect`], for calls that only members may make.
+    pub fn connect_to_member(&self, member: MemberId, url: &str) -> Result<Channel, Status> {
+        Ok(self.proofs.prove_to(member, connect(url, self)?))
     }
 
     pub fn resolver(&self) -> &Resolver {

@@ -191,9 +191,6 @@ impl Node {
         let mut settings = open::apply_markers(settings, &io).await?;
         open_journal(&settings, &io).await;
         let (dial, access) = (Dialer::new(tls.dial()), tls.peer_port_access(&settings.listen_peer_urls, &settings.tls));
-        if let Some(reason) = access.open_reason().filter(|_| !settings.join_urls.is_empty()) {
-            tracing::warn!(reason, doc = "docs/runbooks/open-peer-port.md", "peer port open: anyone may join or init");
-        }
         let (stopping, stopping_seen) = rt::watch::channel(false);
         if net::KEEPS_CONNECTIONS {
             data_dir::peer_addresses::run_saving(&settings.data_dir, &io, dial.resolver(), stopping_seen.clone()).await;
@@ -207,11 +204,13 @@ impl Node {
         tls.watch(&early_metrics.tls, &io.halt);
         let options = PortOptions::new(&settings, &early_metrics.connections);
         let mut clients = ServerBuilder::new(&io.halt);
-        clients.add_all(listeners.client, &options.client, &startup.client_routes());
-        clients.add_all(listeners.metrics, &options.metrics, &startup.metrics_routes());
+        let pages = gateway::PageRules::new(&settings.access, &settings.advertise_client_urls);
+        clients.add_all(listeners.client, &options.client, &pages.guard(startup.client_routes()));
+        clients.add_all(listeners.metrics, &options.metrics, &pages.guard(startup.metrics_routes()));
         let router = SwappableRouter::closed();
         let mut peer_port = ServerBuilder::new(&io.halt);
-        peer_port.add_all(listeners.peer, &options.peer, &router.routes());
+        let pages = gateway::PageRules::new(&gateway::HttpAccess::default(), &settings.advertise_peer_urls);
+        peer_port.add_all(listeners.peer, &options.peer, &pages.guard(dial.proofs().answer_dialbacks(router.routes())));
         let tokens = jwt_keys::read(&settings.auth.tokens, &io).await?;
         if !settings.join_urls.is_empty() {
             settings = Box::pin(self_join::run(settings, &io, (&dial, &router), &startup)).await?;
@@ -231,7 +230,7 @@ impl Node {
         let options = api_options(&settings, &io, parts, &metrics, (tokens, access), stopping_seen);
         let inbound_calls = open_ports(&options, &settings, (&router, startup), resolved.first_members).await?;
         let (ready_sender, ready) = rt::watch::channel(false);
-        let publish = publish::run(components.clone(), (settings, options.peer_port), ready_sender);
+        let publish = publish::run(components.clone(), settings, ready_sender);
         io.halt.supervise_job("publish", publish);
         let (clients, peers) = (clients.finish(), peer_port.finish());
         Ok(Self { components, archiver, ack_saver, stopping, clients, inbound_calls, peers, client_addresses, ready })
@@ -281,7 +280,9 @@ async fn open_ports(
     let http =
         gateway::with_access_rules(admin.clone().merge(json).merge(admin::console_routes()), settings.access.clone());
     // The peer port first: elections need it.
-    peer_port.replace(api::peer_routes(&services, replica.service(), admin::peer_routes(options)));
+    let gate =
+        api::PeerGate::new(components.member.clone(), options.peer_port.clone(), bootstrap::other_urls(settings));
+    peer_port.replace(api::peer_routes(&services, gate, replica.service(), admin::peer_routes(options)));
     if let Some(first_members) = first_members
         && !replica.is_initialized().await?
     {

@@ -77,10 +77,7 @@ pub async fn confirm_with_peers(
                 went_back = peers.acknowledged().check_own(known).err().or(went_back);
             }
             if peers.confirms_removal(&answer) {
-                return Err(StartError::Removed {
-                    member: resolved.identity.member,
-                    cluster: resolved.identity.cluster,
-                });
+                return Err(StartError::Removed { member: peers.member_id(), cluster: peers.cluster() });
             }
             if peers.acknowledged().check_history(answer.history_id).is_err() {
                 of_other_history.push(answer);
@@ -89,6 +86,7 @@ pub async fn confirm_with_peers(
                     .map_err(|what| StartError::BootstrappedTwice { dir: settings.data_dir.clone(), what })?;
                 continue;
             }
+            dialer.proofs().record_requirement(&answer);
             answers.insert(answer.member_id, answer);
         }
         Ok::<_, StartError>(())

@@ -33,7 +33,7 @@ use super::startup::router::SwappableRouter;
 use super::startup::salvage::salvage_routes;
 use super::{StartError, bootstrap};
 use crate::control::STILL_RUNNING;
-use crate::net::{self, Dialer};
+use crate::net::Dialer;
 use crate::node::io::Io;
 use crate::node::settings::{ClusterState, Settings};
 use crate::raft::peer_client;
@@ -83,7 +83,7 @@ pub async fn run(
     let (disk, data_dir) = (Arc::clone(&io.disk), settings.data_dir.clone());
     let known = spawn_disk_work(move || Ok(NodeIdentity::load(disk.as_ref(), &data_dir).ok().flatten())).await?;
     match &known {
-        Some(known) => router.replace(salvage_routes(Arc::clone(&io.disk), settings.wal_dir.clone(), known)),
+        Some(known) => router.replace(salvage_routes(Arc::clone(&io.disk), settings, dialer, known)),
         None => router.close(),
     }
     let mut reported = "no answer of the other members".to_owned();
@@ -187,7 +187,8 @@ async fn replace(settings: &Settings, dialer: &Dialer, known: Option<&NodeIdenti
         history_id: leader.history_id,
     };
     let change = Some(Change::Replace(Replacement { old_id, new_id, peer_urls }));
-    let mut client = peer_client(net::connect(&url, dialer).map_err(|status| status.to_string())?);
+    let channel = dialer.connect_to_member(MemberId(leader.member_id), &url);
+    let mut client = peer_client(channel.map_err(|status| status.to_string())?);
     let changing =
         client.change_members(ChangeMembersRequest { envelope: Some(envelope), change, is_replacement: false });
     let answer = rt::timeout(CHANGE_TIMEOUT, Box::pin(changing)).await.map_err(|_| "membership change timed out")?;

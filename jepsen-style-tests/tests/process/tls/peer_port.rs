@@ -11,19 +11,17 @@ use super::fixture::{TlsFixture, add_flag, hosts, start};
 use super::peers::prove_peers;
 use super::raw_grpc::RawClient;
 
-const WARNING: &str = "peer port open to clients";
-
-async fn expect_open(cluster: &ProcessCluster, is_open: bool) {
-    until(WAIT_TIMEOUT, "status of the peer port", || async {
-        let problems = cluster.client().diagnose().await.map_err(|error| error.to_string())?.problems;
-        let is_reported = problems.iter().any(|problem| problem.text.starts_with(WARNING));
-        if is_reported == is_open { Ok(()) } else { Err(format!("{problems:?}")) }
+async fn expect_finding(cluster: &ProcessCluster, is_found: bool) {
+    until(WAIT_TIMEOUT, "check of the peer port", || async {
+        let answer = cluster.client().security_checks(&cluster.endpoint(0)).await.map_err(|error| error.to_string())?;
+        let check = answer.checks.into_iter().find(|check| check.name == "peer-port").expect("the check");
+        if check.finding.is_empty() == is_found { Err(check.finding) } else { Ok(()) }
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn open_peer_port_is_reported_and_takes_no_calls_of_clients() {
+async fn peer_port_that_trusts_the_clients_ca_takes_no_calls_of_clients() {
     let fixture = TlsFixture::new();
     let (roots, root) = (fixture.authority.file(), fixture.authority.issue("root", &[]));
     let spec = ProcessClusterSpec::holdfast(1).https_for_clients(fixture.tls_as(&root)).https_for_peers();
@@ -40,12 +38,10 @@ async fn open_peer_port_is_reported_and_takes_no_calls_of_clients() {
     let admin = cluster.client();
     admin.finish_upgrade().await.expect("all features");
     let header = admin.put("secret", "1").await.expect("a put").header.expect("a header");
-    expect_open(&cluster, false).await;
     admin.user_add("root", None).await.expect("user root");
     admin.user_grant_role("root", "root").await.expect("role root");
     admin.auth_enable().await.expect("enabled");
-    expect_open(&cluster, true).await;
-    cluster.wait_for_log(0, WARNING).await;
+    expect_finding(&cluster, true).await;
 
     let mut ann = RawClient::with_certificate(&cluster.peer_url(0), &roots, &fixture.authority.issue("ann", &[])).await;
     for from_member in [0, 7, header.member_id] {
@@ -55,20 +51,17 @@ async fn open_peer_port_is_reported_and_takes_no_calls_of_clients() {
         ann.metadata.insert_bin("holdfast-proxy-bin", MetadataValue::from_bytes(&call.encode_to_vec()));
         let get = RangeRequest { key: "secret".into(), ..RangeRequest::default() };
         let rejected = ann.call("etcdserverpb.KV/Range", &get.encode_to_vec()).await.expect_err("she is no member");
-        assert!(rejected.message().contains("not from a current member"), "{rejected}");
+        assert!(rejected.message().contains("not confirmed as a member"), "{rejected}");
     }
 
-    cluster.kill9(0);
-    cluster.restart(0).await;
-    cluster.wait_for_log(0, WARNING).await;
     // Another CA with the same name.
     let other_folder = tempfile::tempdir().expect("a temporary folder");
     replace_file(&peer_roots, &Authority::new(other_folder.path(), "ca").pem());
-    expect_open(&cluster, false).await;
+    expect_finding(&cluster, false).await;
 
     cluster.kill9(0);
     replace_file(&peer_roots, &fixture.authority.pem());
     cluster.add_flag(0, "--peer-cert-allowed-cn=n1");
     cluster.restart(0).await;
-    expect_open(&cluster, false).await;
+    expect_finding(&cluster, false).await;
 }

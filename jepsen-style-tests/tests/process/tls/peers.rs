@@ -1,6 +1,6 @@
 //! TLS between members.
 
-use holdfast_client::Tls;
+use holdfast_client::{JoinAs, Tls};
 use holdfast_jepsen::testbed::process::{Load, ProcessCluster, ProcessClusterSpec};
 
 use super::fixture::{TlsFixture, add_flag, connect, hosts, http_get, start};
@@ -91,6 +91,13 @@ async fn only_allowed_names_reach_the_peer_port() {
     assert!(rejected.to_string().contains("alert"), "{rejected}");
     cluster.wait_for_log(0, "certificate name not allowed").await;
     version(None).await.expect_err("without a certificate no client is accepted");
+
+    let (client, plain) = (cluster.client(), url.replace("https", "http"));
+    let added = client.member_add([plain.clone()], JoinAs::Learner).await.map(drop);
+    let updated = client.member_update(cluster.member_id(0).await, [plain]).await.map(drop);
+    for rejection in [added.unwrap_err(), updated.unwrap_err()] {
+        assert!(rejection.message().contains("peer URL without TLS"), "{rejection}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

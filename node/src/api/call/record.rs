@@ -13,11 +13,12 @@ use prost::Message;
 use tonic::{Code, Extensions, Status};
 
 use super::overload_sample::Rejected;
-use super::{MethodClass, RpcMethod};
+use super::{ApiContext, MethodClass, RpcMethod};
 use crate::api::call::audit_log::{AuditKind, AuditRecord};
 use crate::api::wire::transport;
 use crate::api::{grpc_status, proxy};
 use crate::journal::Call;
+use crate::raft::MemberChangeError;
 
 /// What a call is about.
 pub enum Subject {
@@ -191,6 +192,54 @@ impl Drop for CallRecord {
                 self.audit(code, Some(&Status::new(code, "caller left before the answer")));
             }
         }
+    }
+}
+
+/// The audit line of a member that joins, written when this is dropped. The change outlasts a canceled call.
+pub struct JoinAudit {
+    context: ApiContext,
+    about: String,
+    remote: Option<SocketAddr>,
+    /// `None` if nothing has changed.
+    code: Option<Code>,
+}
+
+impl JoinAudit {
+    /// A rejection has no line, because the joiner repeats its request several times a second.
+    pub fn finish(mut self, error: Option<&MemberChangeError>) {
+        match error {
+            None => self.code = Some(Code::Ok),
+            Some(MemberChangeError::Unknown | MemberChangeError::Stopped(_)) => {}
+            Some(_) => self.code = None,
+        }
+    }
+}
+
+impl Drop for JoinAudit {
+    fn drop(&mut self) {
+        let context = &self.context.inner;
+        let Some(code) = self.code.filter(|_| context.audit_log.is_enabled()) else { return };
+        let auth = AuthState::load(context.member.store().engine().view().as_ref()).unwrap_or_default();
+        context.audit_log.record(AuditRecord {
+            kind: AuditKind::AdminAction,
+            request: context.request_count.fetch_add(1, Ordering::Relaxed),
+            remote: self.remote,
+            via: None,
+            user: String::new(),
+            service: "holdfast.peer.v1.Peer",
+            method: "ChangeMembers",
+            resource: std::mem::take(&mut self.about),
+            code,
+            reason: String::new(),
+            revision: context.member.revision().map_or(0, |revision| revision.0),
+            auth_revision: auth.revision,
+        });
+    }
+}
+
+impl ApiContext {
+    pub fn audit_join(&self, about: String, remote: Option<SocketAddr>) -> JoinAudit {
+        JoinAudit { context: self.clone(), about, remote, code: Some(Code::Unavailable) }
     }
 }
 

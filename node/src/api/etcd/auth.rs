@@ -7,7 +7,6 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use holdfast_base::metrics::RpcKind::Unary;
-use holdfast_base::tls::PeerPortAccess;
 use holdfast_proto::etcdserverpb::auth_server::Auth;
 use holdfast_proto::etcdserverpb::{self as pb, ResponseHeader};
 use holdfast_proto::log::AuthEnable;
@@ -18,11 +17,11 @@ use holdfast_store::state::command;
 use holdfast_store::storage::{CountedView, View};
 use tonic::{Request, Response, Status};
 
-use crate::api::call::audit_log::shorten;
+use crate::api::call::audit_log::{describe_keys, shorten};
 use crate::api::call::authenticator::{Authenticator, authorize_in};
 use crate::api::call::{ApiContext, CallContext, RequiredRole, RpcMethod};
 use crate::api::grpc_status::{self, OrStatus as _};
-use crate::api::{ApiOptions, proxy};
+use crate::api::proxy;
 use crate::member::Deadline;
 
 const SERVICE: &str = "etcdserverpb.Auth";
@@ -32,7 +31,6 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct AuthService {
     context: ApiContext,
-    peer_port: PeerPortAccess,
     enable: RpcMethod,
     disable: RpcMethod,
     status: RpcMethod,
@@ -55,11 +53,10 @@ pub struct AuthService {
 type Header = Option<ResponseHeader>;
 
 impl AuthService {
-    pub fn new(context: &ApiContext, options: &ApiOptions) -> Self {
+    pub fn new(context: &ApiContext) -> Self {
         let rpc = |method| context.rpc(Unary, SERVICE, method);
         Self {
             context: context.clone(),
-            peer_port: options.peer_port.clone(),
             enable: rpc("AuthEnable"),
             disable: rpc("AuthDisable"),
             status: rpc("AuthStatus").require_role(RequiredRole::Nothing),
@@ -269,7 +266,6 @@ impl Auth for AuthService {
         let enable = |pb::AuthEnableRequest {}, call: CallContext| async move {
             let change = Change::Enable(AuthEnable { token_secret: Authenticator::generate_secret().into() });
             let header = self.propose_change(change, &call).await?;
-            self.peer_port.warn_if_open();
             Ok(pb::AuthEnableResponse { header })
         };
         self.enable.unary(request, enable).await
@@ -413,7 +409,10 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<pb::AuthRoleGrantPermissionResponse>, Status> {
-        let about = describe_role(&request.get_ref().name);
+        let permission = request.get_ref().perm.clone().unwrap_or_default();
+        let (access, keys) =
+            (permission.perm_type().as_str_name(), describe_keys(&permission.key, &permission.range_end));
+        let about = format!("{}, {access} {keys}", describe_role(&request.get_ref().name));
         let grant = |grant, call: CallContext| async move {
             let header = self.propose_change(Change::RoleGrantPermission(grant), &call).await?;
             Ok(pb::AuthRoleGrantPermissionResponse { header })
@@ -425,7 +424,8 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleRevokePermissionRequest>,
     ) -> Result<Response<pb::AuthRoleRevokePermissionResponse>, Status> {
-        let about = describe_role(&request.get_ref().role);
+        let pb::AuthRoleRevokePermissionRequest { role, key, range_end } = request.get_ref();
+        let about = format!("{}, {}", describe_role(role), describe_keys(key, range_end));
         let revoke = |revoke, call: CallContext| async move {
             let header = self.propose_change(Change::RoleRevokePermission(revoke), &call).await?;
             Ok(pb::AuthRoleRevokePermissionResponse { header })

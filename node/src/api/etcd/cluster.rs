@@ -177,7 +177,8 @@ fn member_to_wire(view: &MemberEntry) -> WireMember {
 
 impl Cluster for ClusterService {
     async fn member_add(&self, request: Request<MemberAddRequest>) -> Result<Response<MemberAddResponse>, Status> {
-        let about = request.get_ref().peer_ur_ls.join(",");
+        let MemberAddRequest { peer_ur_ls, is_learner } = request.get_ref();
+        let about = format!("{} at {}", if *is_learner { "learner" } else { "voter" }, peer_ur_ls.join(","));
         self.add.unary_about(about, request, |add, call| self.answer_add(add, call)).await
     }
 
@@ -193,7 +194,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
-        let about = format!("member {:x}", request.get_ref().id);
+        let about = format!("member {:x} to {}", request.get_ref().id, request.get_ref().peer_ur_ls.join(","));
         self.update.unary_about(about, request, |update, call| self.answer_update(update, call)).await
     }
 

@@ -20,6 +20,7 @@ use holdfast_store::auth::{self, BuiltinRole, Caller, RequiredAccess};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
+use crate::api::call::audit_log::shorten;
 use crate::api::call::{ApiContext, CallContext, RequiredRole, RpcMethod};
 use crate::api::grpc_status::{self, OrStatus as _};
 use crate::api::{ApiOptions, SecurityChecks};
@@ -165,7 +166,10 @@ impl Operations for OperationsService {
         &self,
         request: Request<RecordEventRequest>,
     ) -> Result<Response<RecordEventResponse>, Status> {
-        self.record_event.unary(request, |request, call| async move { self.answer_record(&request, &call) }).await
+        let RecordEventRequest { kind, message, .. } = request.get_ref();
+        let about = format!("{}: {}", shorten(kind), shorten(message));
+        let answer = |request, call| async move { self.answer_record(&request, &call) };
+        self.record_event.unary_about(about, request, answer).await
     }
 
     async fn traffic(&self, request: Request<TrafficRequest>) -> Result<Response<TrafficResponse>, Status> {
@@ -180,7 +184,8 @@ impl Operations for OperationsService {
         &self,
         request: Request<InjectFaultRequest>,
     ) -> Result<Response<InjectFaultResponse>, Status> {
-        let about = request.get_ref().fault().as_str_name().to_owned();
+        let fault = request.get_ref();
+        let about = format!("{} ms={} sync_ms={}", fault.fault().as_str_name(), fault.ms, fault.sync_ms);
         self.inject_fault.unary_about(about, request, |fault, _| async move { self.answer_inject(fault) }).await
     }
 }

@@ -2,8 +2,9 @@
 //!
 //! Requests take one hop at most: a member that is not the leader rejects them, and the sender retries.
 //!
-//! `scrub.rs` is the service that hashes this member's data for a scrub.
+//! `gate.rs` admits the callers of the peer port. `scrub.rs` is the service that hashes this member's data for a scrub.
 
+pub(super) mod gate;
 pub(super) mod scrub;
 
 use std::sync::Arc;
@@ -17,19 +18,22 @@ use holdfast_proto::peer::peer_server::Peer;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use super::grpc_status;
+use self::gate::PeerCaller;
+use super::call::ApiContext;
+use super::{grpc_status, proxy};
 use crate::api::Components;
-use crate::control::{Membership, STILL_RUNNING, change_error_name, change_from_wire};
+use crate::control::{Membership, STILL_RUNNING, change_error_from_name, change_error_name, change_from_wire};
 use crate::health::Health;
 use crate::member::{Deadline, Member, RequestError};
 use crate::net;
-use crate::raft::{MemberChange, MemberChangeError, PeerError};
+use crate::raft::{MemberChange, MemberChangeError, MemberEntry, MemberList, PeerError};
 use crate::requests::{CommandBatch, Leases, Writes};
 
 /// Maximum deadline of a forwarded request.
 const DEADLINE_MAX: Duration = Duration::from_secs(60);
 
 pub struct PeerService {
+    context: ApiContext,
     member: Arc<Member>,
     health: Arc<Health>,
     writes: Arc<Writes>,
@@ -38,9 +42,9 @@ pub struct PeerService {
 }
 
 impl PeerService {
-    pub fn new(components: &Components) -> Self {
+    pub fn new(context: &ApiContext, components: &Components) -> Self {
         let Components { member, health, writes, leases, membership, .. } = components.clone();
-        Self { member, health, writes, leases, membership }
+        Self { context: context.clone(), member, health, writes, leases, membership }
     }
 
     /// The sender's deadline.
@@ -70,6 +74,36 @@ impl PeerService {
             Err(RequestError::NotLeader { leader }) => Ok(change_error_name(&MemberChangeError::NotLeader { leader })),
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+/// Whether the caller is at a URL of the member whose place it wants.
+fn may_change(caller: &PeerCaller, change: &MemberChange, members: &MemberList) -> bool {
+    let PeerCaller::At(urls) = caller else { return true };
+    let is_at = |entry: &MemberEntry| entry.has_any_url(urls);
+    match change {
+        // It is listed itself if the answer to an earlier request was lost.
+        MemberChange::Join(joiner) => joiner.predecessors(members).into_iter().chain(members.get(joiner.id)).any(is_at),
+        MemberChange::Replace { old, .. } => members.get(*old).is_none_or(is_at),
+        _ => true,
+    }
+}
+
+/// For the audit log. `None` unless the change lets a process in, which then gets all data. Operators' changes have
+/// their line on the member that they have called.
+fn describe_admission(change: &MemberChange, members: &MemberList) -> Option<String> {
+    match change {
+        MemberChange::Join(joiner) => {
+            let replaced = joiner.predecessors(members).into_iter().map(|old| format!(", in place of {}", old.id));
+            members.get(joiner.id).is_none().then(|| format!("{change}{}", replaced.collect::<String>()))
+        }
+        MemberChange::Replace { peer_urls, .. } => Some(format!("{change} at {}", peer_urls.join(","))),
+        // The first start of a member that `member add` has announced.
+        MemberChange::Publish(id, published) => {
+            let announced = members.get(*id).filter(|entry| entry.member.name.is_empty())?;
+            Some(format!("join {} as {id} at {}", published.name, announced.member.peer_urls.join(",")))
+        }
+        _ => None,
     }
 }
 
@@ -162,10 +196,13 @@ impl Peer for PeerService {
         &self,
         request: Request<peer::ChangeMembersRequest>,
     ) -> Result<Response<peer::ChangeMembersResponse>, Status> {
-        let request = request.into_inner();
+        let (_, extensions, request) = request.into_parts();
         self.member.peers().check(request.envelope.as_ref())?;
         let change = request.change.ok_or_else(|| Status::invalid_argument("holdfast: empty membership change"))?;
         let change = change_from_wire(change);
+        if !extensions.get().is_some_and(|caller| may_change(caller, &change, &self.member.members())) {
+            return Err(gate::not_proven());
+        }
         let replaced = match &change {
             MemberChange::Replace { old, .. } => vec![*old],
             MemberChange::Remove(member) if request.is_replacement => vec![*member],
@@ -182,12 +219,21 @@ impl Peer for PeerService {
             let rejection = STILL_RUNNING.to_owned();
             return Ok(Response::new(peer::ChangeMembersResponse { rejection, members: self.members()? }));
         }
+        let admission = describe_admission(&change, &self.member.members());
+        let audit = admission.map(|about| self.context.audit_join(about, proxy::client_address(&extensions)));
         let rejection = self.change(change).await?.to_owned();
+        if let Some(audit) = audit {
+            audit.finish(change_error_from_name(&rejection).as_ref());
+        }
         Ok(Response::new(peer::ChangeMembersResponse { rejection, members: self.members()? }))
     }
 
     async fn hello(&self, request: Request<peer::HelloRequest>) -> Result<Response<peer::HelloResponse>, Status> {
-        let hello_request = request.into_inner();
+        let (_, extensions, mut hello_request) = request.into_parts();
+        // A permission to pause has an effect, and its envelope can halt this member.
+        if extensions.get::<PeerCaller>().is_none() {
+            hello_request.may_pause = None;
+        }
         // The member list of a joining member lacks even itself.
         let replica = self.member.replica();
         if let Some(envelope) = &hello_request.envelope

@@ -52,6 +52,9 @@ pub const STALE_INCARNATION: &str = "ran-before";
 /// Rejection of a member that wants to replace itself, but runs elsewhere.
 pub const STILL_RUNNING: &str = "still-running";
 
+/// Rejection of a joining member that is not at the peer URL of the member whose place it wants.
+pub const NOT_PROVEN: &str = "not-proven";
+
 /// How long to wait until this member has applied a change made by the leader.
 const APPLY_WAIT_MS_MAX: u64 = 500;
 
@@ -289,6 +292,7 @@ pub fn change_error_name(rejection: &MemberChangeError) -> &'static str {
         MemberChangeError::NotFound => "not-found",
         MemberChangeError::IdExists => "id-exists",
         MemberChangeError::PeerUrlExists => "peer-url-exists",
+        MemberChangeError::PlainPeerUrl => "plain-peer-url",
         MemberChangeError::Decommissioned => "decommissioned",
         MemberChangeError::AmbiguousName => "ambiguous-name",
         MemberChangeError::NotLearner => "not-learner",
@@ -313,6 +317,7 @@ pub fn change_error_from_name(name: &str) -> Option<MemberChangeError> {
         "not-found" => MemberChangeError::NotFound,
         "id-exists" => MemberChangeError::IdExists,
         "peer-url-exists" => MemberChangeError::PeerUrlExists,
+        "plain-peer-url" => MemberChangeError::PlainPeerUrl,
         "decommissioned" => MemberChangeError::Decommissioned,
         "ambiguous-name" => MemberChangeError::AmbiguousName,
         "not-learner" => MemberChangeError::NotLearner,
@@ -342,6 +347,7 @@ mod tests {
             MemberChangeError::NotFound,
             MemberChangeError::IdExists,
             MemberChangeError::PeerUrlExists,
+            MemberChangeError::PlainPeerUrl,
             MemberChangeError::Decommissioned,
             MemberChangeError::AmbiguousName,
             MemberChangeError::NotLearner,

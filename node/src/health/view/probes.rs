@@ -3,7 +3,7 @@
 //! Every connection is probed, so that a lost one is restored before it is needed: once a second if it is that for the
 //! view, or if any probe of the member has failed since its last answer. One without an answer is probed again after
 //! its timeout, and delays no other. The answers also show which URL of a member works (`raft/transport/peer_urls.rs`),
-//! and its clock (`raft/transport/wall_clocks.rs`).
+//! its clock (`raft/transport/wall_clocks.rs`), and which calls are its own (`net/peer_proofs.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -137,7 +137,8 @@ fn all_probes(peers: &PeerPool) -> Vec<Probe> {
 }
 
 async fn send(peers: &PeerPool, view: &ClusterView, probe: &Probe) -> Result<HelloResponse, ProbeError> {
-    let mut client = peer_client(peers.channel(&probe.url, probe.purpose).map_err(ProbeError::Url)?);
+    let channel = peers.dialback_channel(&probe.url, probe.purpose).map_err(ProbeError::Url)?;
+    let mut client = peer_client(peers.dialer().proofs().prove_to(probe.member, channel));
     let may_pause = view.may_pause.lock().get(&probe.member).copied().filter(|_| probe.is_for_view());
     let request = HelloRequest { envelope: Some(peers.envelope(probe.member.0)), may_pause, ..HelloRequest::default() };
     // Longer than other queries, because a connection is given up after it.
@@ -155,6 +156,7 @@ fn record_connection(peers: &PeerPool, probe: &Probe, result: &Result<HelloRespo
         Ok(status) => {
             peers.record_answer(*id, url);
             peers.secrets().record_digest(probe.member, &status.secret_digest);
+            peers.dialer().proofs().record_requirement(status);
             if *purpose == VIEW_PURPOSE {
                 peers.wall_clocks().record(*id, status.wall_unix_ms);
             }

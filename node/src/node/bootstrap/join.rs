@@ -38,6 +38,7 @@ pub async fn join(settings: &Settings, dialer: &Dialer) -> Result<Joined, StartE
                 return Err(BootstrapError::ConflictingClusters { first, second }.into());
             }
             check_feature_level(settings, &answer)?;
+            dialer.proofs().record_requirement(&answer);
             has_leader_answered |= answer.leader == answer.member_id && !answer.members.is_empty();
             newest = newest.into_iter().chain([answer]).max_by_key(recency);
         }

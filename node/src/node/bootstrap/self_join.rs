@@ -19,8 +19,8 @@ use holdfast_proto::status_text::{START_JOINS, START_NEEDS_CLUSTER};
 
 use super::service::BootstrapService;
 use super::{BootstrapError, Replies, check_feature_level, earlier_data, init, query_all_peers, recency};
-use crate::control::{STILL_RUNNING, change_error_from_name, join_change};
-use crate::net::{self, Dialer};
+use crate::control::{NOT_PROVEN, STILL_RUNNING, change_error_from_name, join_change};
+use crate::net::Dialer;
 use crate::node::data_dir::identity::NodeIdentity;
 use crate::node::first_state::marker;
 use crate::node::io::Io;
@@ -30,7 +30,7 @@ use crate::node::startup::ports::StartupPorts;
 use crate::node::startup::router::SwappableRouter;
 use crate::node::startup::status::StartupStatus;
 use crate::node::{StartError, has_data};
-use crate::raft::{Joiner, MemberChangeError, peer_client};
+use crate::raft::{Joiner, MemberChangeError, PeerError, peer_client};
 
 const QUERY_INTERVAL: Duration = Duration::from_millis(250);
 /// The leader first gives the member of the same name two seconds to answer.
@@ -149,6 +149,7 @@ impl<'a> Attempts<'a> {
     async fn join(&self, hello: &HelloResponse) -> Result<Result<MemberId, Obstacle>, StartError> {
         let (settings, name) = (self.settings, &self.settings.name);
         check_feature_level(settings, hello)?;
+        self.dialer.proofs().record_requirement(hello);
         let former = || hello.members.iter().find(|it| it.name == *name && !it.client_urls.is_empty());
         if let Some(former) = former().filter(|_| mutant_active!(EmptiedMemberKeepsVote)) {
             return Ok(Ok(MemberId(former.id)));
@@ -179,6 +180,12 @@ impl<'a> Attempts<'a> {
             return Err(BootstrapError::NameInUse { name: name.clone(), urls }.into());
         }
         let add = format!("`holdfastctl member add {name} --peer-urls {}`", self.joiner.peer_urls.join(","));
+        if rejection == NOT_PROVEN {
+            return Ok(Err(format!(
+                "authentication is on, and the leader does not find {name} at a peer URL that is recorded for it; run \
+                 {add}, and check that the leader reaches that URL"
+            )));
+        }
         Ok(Err(match change_error_from_name(&rejection) {
             None => return Ok(Ok(self.joiner.id)),
             Some(MemberChangeError::Decommissioned) => format!("{name} was decommissioned; stop it, or run {add}"),
@@ -210,9 +217,13 @@ impl<'a> Attempts<'a> {
         let mut error = "no peer URL".to_owned();
         for url in &leader.peer_urls {
             let request = ChangeMembersRequest { envelope, change: change.clone(), is_replacement: false };
-            let call = async { peer_client(net::connect(url, self.dialer)?).change_members(request).await };
+            let channel = self.dialer.connect_to_member(MemberId(leader.id), url);
+            let call = async { peer_client(channel?).change_members(request).await };
             match rt::timeout(JOIN_TIMEOUT, Box::pin(call)).await {
                 Ok(Ok(answer)) => return Ok(answer.into_inner().rejection),
+                Ok(Err(status)) if PeerError::of(&status) == Some(PeerError::NotProven) => {
+                    return Ok(NOT_PROVEN.to_owned());
+                }
                 Ok(Err(status)) => status.message().clone_into(&mut error),
                 Err(_elapsed) => "timeout".clone_into(&mut error),
             }

@@ -27,7 +27,7 @@ use super::{
     query_all_peers,
 };
 use crate::control::{STALE_INCARNATION, publish_change};
-use crate::net::{self, Dialer};
+use crate::net::Dialer;
 use crate::node::StartError;
 use crate::node::data_dir::identity::NodeIdentity;
 use crate::node::settings::Settings;
@@ -167,7 +167,7 @@ impl InitialMember {
         let envelope = Envelope { cluster_id, from_member, to_member: leader, ..Envelope::default() };
         let change: Change = publish_change(self.member, &this_member);
         for url in urls {
-            let Ok(channel) = net::connect(url, dialer) else { continue };
+            let Ok(channel) = dialer.connect_to_member(MemberId(leader), url) else { continue };
             let request =
                 ChangeMembersRequest { envelope: Some(envelope), change: Some(change.clone()), is_replacement: false };
             let call = async move { peer_client(channel).change_members(request).await };

@@ -2,7 +2,6 @@
 
 use holdfast_base::rt;
 use holdfast_base::rt::watch::WatchSender as _;
-use holdfast_base::tls::PeerPortAccess;
 use holdfast_base::types::Condition;
 
 use crate::api::{self, Components};
@@ -11,11 +10,7 @@ use crate::raft::MemberAttributes;
 
 /// Publishes this member's attributes in the cluster, sets the feature level of a new cluster, and reports the node
 /// as ready.
-pub async fn run(
-    components: Components,
-    (settings, peer_port): (Settings, PeerPortAccess),
-    ready_sender: rt::watch::Sender<bool>,
-) {
+pub async fn run(components: Components, settings: Settings, ready_sender: rt::watch::Sender<bool>) {
     let attributes = MemberAttributes {
         name: settings.name.clone(),
         peer_urls: settings.advertise_peer_urls.clone(),
@@ -46,9 +41,6 @@ pub async fn run(
     components.membership.jump_revision().await;
     if is_forming {
         components.health.wait_for_end(Condition::Joining).await;
-    }
-    if components.member.auth_cache().is_enabled() {
-        peer_port.warn_if_open();
     }
     let urls = settings.advertise_client_urls.join(",");
     tracing::info!(event = "member", name = settings.name, urls, "ready to serve client requests");

@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use holdfast_base::rt;
 use holdfast_base::rt::watch::WatchReceiver as _;
-use holdfast_base::types::MemberId;
+use holdfast_base::types::{MemberId, has_tls};
 use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
@@ -61,6 +61,21 @@ pub enum MemberChange {
     Publish(MemberId, MemberAttributes),
 }
 
+impl MemberChange {
+    /// Whether it gives a member a URL without TLS, in a cluster that has none. While a cluster moves to TLS, it has
+    /// some.
+    fn adds_first_plain_url(&self, members: &MemberList) -> bool {
+        let urls = match self {
+            Self::AddVoter(_, member) | Self::AddLearner(_, member) => &member.peer_urls,
+            Self::Replace { peer_urls, .. } | Self::UpdatePeerUrls(_, peer_urls) => peer_urls,
+            Self::Join(joiner) => &joiner.peer_urls,
+            Self::Promote(_) | Self::Remove(_) | Self::Decommission(_) | Self::Publish(..) => return false,
+        };
+        let has_plain = |urls: &[String]| !urls.iter().all(|url| has_tls(url));
+        has_plain(urls) && !members.members.iter().any(|entry| has_plain(&entry.member.peer_urls))
+    }
+}
+
 impl std::fmt::Display for MemberChange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -88,6 +103,8 @@ pub enum MemberChangeError {
     IdExists,
     #[error("peer URLs already exist")]
     PeerUrlExists,
+    #[error("peer URL without TLS: all members use https; use an https URL, with a member's certificate")]
+    PlainPeerUrl,
     #[error("member was decommissioned")]
     Decommissioned,
     #[error("several voters have this name")]
@@ -202,6 +219,10 @@ impl Replica {
         change: MemberChange,
         learners_max: usize,
     ) -> Result<Option<ChangeMembers<u64, MemberAttributes>>, MemberChangeError> {
+        // Without a certificate, an operator can still undo the first update to https.
+        if self.peers.dialer().has_tls() && change.adds_first_plain_url(members) {
+            return Err(MemberChangeError::PlainPeerUrl);
+        }
         let add = |id: MemberId, member: MemberAttributes| {
             check_not_known(members, id, &member)?;
             if member.is_pending_voter {

@@ -1,4 +1,4 @@
-//! Proves which member has sent a call. The ID in an envelope does not, because member IDs are public.
+//! Proves which member has passed a client's call on. The ID in an envelope does not, because member IDs are public.
 //!
 //! Each member draws a secret at its start, and answers every Hello with the digest. Its peers dial its peer URL for
 //! that, so the proof is as good as the control of this URL, as in XMPP's server dialback (XEP-0220).

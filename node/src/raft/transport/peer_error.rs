@@ -17,10 +17,12 @@ pub enum PeerError {
     NoSpace,
     /// The callee's own state or log cannot serve the call, but another member's may.
     LocalFailure,
+    /// The callee serves only members, and could not confirm that the caller is at the peer URL of one.
+    NotProven,
 }
 
 impl PeerError {
-    const ALL: [Self; 4] = [Self::Removed, Self::NotRunning, Self::NoSpace, Self::LocalFailure];
+    const ALL: [Self; 5] = [Self::Removed, Self::NotRunning, Self::NoSpace, Self::LocalFailure, Self::NotProven];
 
     /// Part of the protocol between members, so a name never changes.
     fn name(self) -> &'static str {
@@ -29,6 +31,7 @@ impl PeerError {
             Self::NotRunning => "not-running",
             Self::NoSpace => "no-space",
             Self::LocalFailure => "local-failure",
+            Self::NotProven => "not-proven",
         }
     }
 
@@ -55,7 +58,8 @@ mod tests {
 
     #[test]
     fn kind_survives_the_wire_under_a_fixed_name() {
-        for (kind, name) in PeerError::ALL.into_iter().zip(["removed", "not-running", "no-space", "local-failure"]) {
+        let names = ["removed", "not-running", "no-space", "local-failure", "not-proven"];
+        for (kind, name) in PeerError::ALL.into_iter().zip(names) {
             let response = kind.attach_to(Status::unavailable("any text")).into_http::<()>();
             assert_eq!(response.headers()["holdfast-peer-error"], name);
             assert_eq!(PeerError::of(&Status::from_header_map(response.headers()).unwrap()), Some(kind));

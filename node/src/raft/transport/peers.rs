@@ -285,7 +285,7 @@ impl PeerPool {
     }
 
     /// Connects on first use.
-    pub fn channel(&self, url: &str, purpose: Purpose) -> Result<net::Channel, Status> {
+    fn channel(&self, url: &str, purpose: Purpose) -> Result<net::Channel, Status> {
         let mut channels = self.inner.channels.lock();
         if let Some(channel) = channels.get(&(url.to_owned(), purpose)) {
             return Ok(channel.clone());
@@ -297,7 +297,17 @@ impl PeerPool {
 
     pub fn channel_to(&self, member: u64, purpose: Purpose) -> Result<net::Channel, Status> {
         let url = self.url_of(member, purpose).ok_or_else(|| no_address(member))?;
-        self.channel(&url, purpose)
+        Ok(self.dialer().proofs().prove_to(MemberId(member), self.channel(&url, purpose)?))
+    }
+
+    /// For a Hello to a member's URL. Its answer shows which calls come from there.
+    pub fn dialback_channel(&self, url: &str, purpose: Purpose) -> Result<net::Channel, Status> {
+        Ok(self.dialer().proofs().dial_back(self.member_id(), url, self.channel(url, purpose)?))
+    }
+
+    /// Whether a member is contacted at `url`.
+    pub fn is_member_url(&self, url: &str) -> bool {
+        self.inner.urls.lock().is_in_use(url)
     }
 
     /// A client for Raft messages.

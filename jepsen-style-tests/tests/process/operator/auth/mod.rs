@@ -3,6 +3,7 @@
 
 mod access;
 mod jwt;
+mod peer_port;
 mod review;
 
 use std::sync::atomic::{AtomicBool, Ordering};

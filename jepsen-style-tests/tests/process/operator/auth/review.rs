@@ -72,6 +72,38 @@ async fn builtin_roles_do_their_work_and_read_no_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn hangup_reopens_the_logs_and_each_audit_line_describes_its_act() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    let spec = ProcessClusterSpec::holdfast(1).flag("--audit-log-path", path("audit").display());
+    let mut cluster = ProcessCluster::start(&spec.flag("--log-outputs", path("log").display())).await;
+    let wait_for = async |name: &str, words: &str| {
+        until(WAIT_TIMEOUT, words, || async {
+            let text = std::fs::read_to_string(path(name)).unwrap_or_default();
+            if text.contains(words) { Ok(()) } else { Err(text) }
+        })
+        .await;
+    };
+    expect(&ctl(&cluster, "role add app"), 0, &[]);
+    wait_for("audit.admin", "RoleAdd").await;
+    for name in ["log", "audit", "audit.admin"] {
+        std::fs::rename(path(name), path(&format!("{name}.1"))).unwrap();
+    }
+    cluster.reload(0);
+    wait_for("log", "reloading certificates and logs").await;
+    for (command, about) in [
+        ("role grant-permission app read --prefix app/", "READ keys [app/, app0)"),
+        ("limits set --prefix app/ --keys 7", "keys=7"),
+        ("compaction 1", "revision 1"),
+        (&format!("snapshot save {}", path("snapshot").display()), "Maintenance/Snapshot"),
+    ] {
+        expect(&ctl(&cluster, command), 0, &[]);
+        wait_for("audit.admin", about).await;
+    }
+    expect(&run_words(&holdfast_bin(), &format!("audit verify {}", path("audit").display())), 0, &["in 2 files"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn audit_log_is_one_chain_across_restarts_and_shows_tampering() {
     let folder = tempfile::tempdir().unwrap();
     let (path, file) = (folder.path().join("audit"), folder.path().join("audit.admin"));

@@ -1,4 +1,4 @@
-//! Whether clients can connect to the peer port. Its callers can read and write everything, whatever their user.
+//! Whether TLS keeps clients from the peer port. If it does not, members prove who they are by dialback.
 
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ impl PeerPortAccess {
         })
     }
 
-    /// Why the port is open to clients, and what to do. `None` if it is not.
+    /// Why clients can connect to the port, and what to do. `None` if it is not.
     pub fn open_reason(&self) -> Option<&'static str> {
         match &self.0 {
             Admitted::AllWithoutTls => Some("no TLS; use https, with certificates that only members have"),
@@ -55,13 +55,6 @@ impl PeerPortAccess {
                 is_shared.then_some("it trusts the clients' CA; set --peer-cert-allowed-cn, or use a CA for peers only")
             }
             Admitted::ListedNames | Admitted::ByFileMode => None,
-        }
-    }
-
-    /// For a member on which authentication is enabled.
-    pub fn warn_if_open(&self) {
-        if let Some(reason) = self.open_reason() {
-            tracing::warn!(reason, doc = "docs/runbooks/open-peer-port.md", "peer port open to clients");
         }
     }
 }
