@@ -88,8 +88,8 @@ pub fn resolve(sources: &Sources, has_data: impl Fn(&Path) -> bool) -> Result<Co
         auth: auth_settings(&reader)?,
         audit: audit_settings(&reader)?,
         access: HttpAccess {
-            origins: reader.read("cors", "*", http_access::origins)?,
-            hosts: reader.read("host-whitelist", "*", http_access::hosts)?,
+            origins: reader.read("cors", "", http_access::origins)?,
+            hosts: reader.read("host-whitelist", "", http_access::hosts)?,
         },
         keepalive: keepalive(&reader)?,
         learners: reader.read("auto-promote-learners", "false", learners)?,

@@ -62,6 +62,12 @@ async fn tenants_are_held_to_their_limits() {
     assert_eq!(metric(&cluster, 0, r#"holdfast_requests_rejected_total{priority="p1",reason="storage_limit"}"#), 2.0);
     assert_eq!(metric(&cluster, 0, "holdfast_storage_limit_usage_ratio"), 1.0);
 
+    root.put("box", "1").await.expect("a key that bob may not read");
+    root.set_limit(prefix("bo"), Limit { keys: 1, ..Limit::default() }).await.expect("root may");
+    expect_error(bob.put("bob/new", "1").await, "a limit that also counts keys of others");
+    expect_error(root.put("bob/new", "1").await, "prefix bo has 1 of 1 keys");
+    root.set_limit(prefix("bo"), Limit::default()).await.expect("root may");
+
     root.switch_off(Switch::Tenant(prefix("ann/")), "eve", "a secret").await.expect("root may");
     expect_error(ann.get("ann/new").await, "switched off: prefix ann/, by eve (as root): a secret");
     expect_error(bob.get("ann/new").await, "permission denied");

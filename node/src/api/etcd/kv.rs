@@ -381,6 +381,7 @@ impl Kv for KvService {
     }
 
     async fn compact(&self, request: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {
-        self.compact.unary(request, |compaction, call| self.answer_compact(compaction, call)).await
+        let about = format!("revision {}", request.get_ref().revision);
+        self.compact.unary_about(about, request, |compaction, call| self.answer_compact(compaction, call)).await
     }
 }

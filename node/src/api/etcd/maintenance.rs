@@ -296,7 +296,10 @@ fn format_alarm(alarm: &AlarmMember) -> String {
 impl Maintenance for MaintenanceService {
     async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
         let rpc = if request.get_ref().action() == AlarmAction::Get { &self.alarms } else { &self.alarm };
-        rpc.unary(request, |alarm, call| self.answer_alarm(alarm, call)).await
+        let alarm = request.get_ref();
+        let (action, kind) = (alarm.action().as_str_name(), alarm.alarm().as_str_name());
+        let about = format!("{action} {kind}, member {:x}", alarm.member_id);
+        rpc.unary_about(about, request, |alarm, call| self.answer_alarm(alarm, call)).await
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
@@ -351,7 +354,8 @@ impl Maintenance for MaintenanceService {
             let response = Self::answer_downgrade(&requested)?;
             Ok(DowngradeResponse { header: Some(self.context.member().header()?), ..response })
         };
-        self.downgrade.unary(request, answer).await
+        let about = format!("{} {}", request.get_ref().action().as_str_name(), request.get_ref().version);
+        self.downgrade.unary_about(about, request, answer).await
     }
 }
 

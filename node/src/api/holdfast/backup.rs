@@ -26,6 +26,7 @@ use tonic::{Request, Response, Status};
 use super::inspect::history_start;
 use super::job::{self, Job};
 use crate::api::ApiOptions;
+use crate::api::call::audit_log::describe_keys;
 use crate::api::call::shutdown::TerminationSignal;
 use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RequiredRole, RpcMethod, Subject};
 use crate::api::grpc_status::{self, OrStatus as _};
@@ -211,7 +212,8 @@ impl Backup for BackupService {
     }
 
     async fn prune(&self, request: Request<PruneArchiveRequest>) -> Result<Response<Updates>, Status> {
-        self.stream((&self.prune, Subject::None), request, |request, archiver, job| async move {
+        let subject = Subject::from(format!("dry_run={}", request.get_ref().dry_run));
+        self.stream((&self.prune, subject), request, |request, archiver, job| async move {
             archiver.prune(request.dry_run, &job.progress).await.map(Update::Pruned)
         })
         .await
@@ -232,7 +234,9 @@ impl Backup for BackupService {
     }
 
     async fn read_keys(&self, request: Request<ReadArchivedKeysRequest>) -> Result<Response<Updates>, Status> {
-        self.stream((&self.read_keys, Subject::None), request, |request, archiver, job| async move {
+        let ReadArchivedKeysRequest { target, key, range_end, .. } = request.get_ref();
+        let subject = Subject::from(format!("{}, at {}", describe_keys(key, range_end), target.unwrap_or_default()));
+        self.stream((&self.read_keys, subject), request, |request, archiver, job| async move {
             let send = |keys| job.send(Ok(Update::Keys(keys)));
             archiver.read_keys(request, &job.progress, send).await.map(Update::Keys)
         })
@@ -240,7 +244,8 @@ impl Backup for BackupService {
     }
 
     async fn read_history(&self, request: Request<ReadArchivedHistoryRequest>) -> Result<Response<Updates>, Status> {
-        self.stream((&self.read_history, Subject::None), request, |request, archiver, job| async move {
+        let subject = Subject::from(describe_keys(&request.get_ref().key, &[]));
+        self.stream((&self.read_history, subject), request, |request, archiver, job| async move {
             archiver.read_history(request, &job.progress).await.map(Update::History)
         })
         .await

@@ -140,7 +140,9 @@ impl Migration for MigrationService {
             let (source, login) = (source.unwrap_or_default(), login.unwrap_or_default());
             self.change(&call, self.context.migrator().start(source, login, call.deadline)).await
         };
-        self.start.unary(request, answer).await
+        let source = request.get_ref().source.clone().unwrap_or_default();
+        let about = format!("from {}, prefix \"{}\"", source.endpoints.join(","), source.prefix.escape_ascii());
+        self.start.unary_about(about, request, answer).await
     }
 
     async fn status(&self, request: Request<MigrationStatusRequest>) -> Result<Response<MigrationStatus>, Status> {

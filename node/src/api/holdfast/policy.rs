@@ -222,7 +222,15 @@ fn invalid(detail: &str) -> Status {
 
 impl PolicyApi for PolicyService {
     async fn set_limit(&self, request: Request<SetLimitRequest>) -> Result<Response<PolicyResponse>, Status> {
-        let about = describe_tenant(request.get_ref().limit.as_ref().and_then(|limit| limit.tenant.as_ref()));
+        let limit = request.get_ref().limit.clone().unwrap_or_default();
+        let about = format!(
+            "{}: requests_per_s={} bytes_per_s={} keys={} stored_bytes={}",
+            describe_tenant(limit.tenant.as_ref()),
+            limit.requests_per_s,
+            limit.bytes_per_s,
+            limit.keys,
+            limit.stored_bytes
+        );
         self.set_limit.unary_about(about, request, |limit, call| self.answer_set_limit(limit, call)).await
     }
 

@@ -117,18 +117,27 @@ impl Replication for ReplicationService {
         let answer = async |DemoteRequest { epoch, successor }, call: CallContext| {
             self.change(&call, self.replicator.demote(epoch, successor.unwrap_or_default(), call.deadline)).await
         };
-        self.demote.unary(request, answer).await
+        let successor = request.get_ref().successor.clone().unwrap_or_default();
+        let about = format!("epoch {}, to cluster {} ({:x})", request.get_ref().epoch, successor.name, successor.id);
+        self.demote.unary_about(about, request, answer).await
     }
 
     async fn decline(&self, request: Request<DeclineRequest>) -> Result<Response<ReplicationStatus>, Status> {
         let answer = async |DeclineRequest { epoch }, call: CallContext| {
             self.change(&call, self.replicator.decline(epoch, call.deadline)).await
         };
-        self.decline.unary(request, answer).await
+        self.decline.unary_about(format!("epoch {}", request.get_ref().epoch), request, answer).await
     }
 
     async fn promote(&self, request: Request<PromoteRequest>) -> Result<Response<ReplicationStatus>, Status> {
-        self.promote.unary(request, |request, call| self.answer_promote(request, call)).await
+        let how = match &request.get_ref().kind {
+            Some(Kind::Force(force)) if force.dry_run => "dry run".to_owned(),
+            Some(Kind::Force(force)) => format!("forced, at_unix_ms={} revision={}", force.at_unix_ms, force.revision),
+            Some(Kind::DeclinedBy(cluster)) => format!("declined by {cluster}"),
+            None => "planned".to_owned(),
+        };
+        let about = format!("epoch {}, {how}", request.get_ref().epoch);
+        self.promote.unary_about(about, request, |request, call| self.answer_promote(request, call)).await
     }
 
     async fn lost_writes(

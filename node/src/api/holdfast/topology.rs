@@ -16,7 +16,7 @@ use holdfast_proto::v1::{
     Availability, DescribeRequest, DescribeResponse, HistoryStart, MemberSpace, Problem, ReplicationStatus,
     TopologyMember, TopologyRequest, TopologyResponse, ZoneQuorum,
 };
-use holdfast_store::auth::{Caller, RequiredAccess};
+use holdfast_store::auth::Caller;
 use holdfast_store::mvcc;
 use holdfast_store::storage::View;
 use tonic::{Request, Response, Status};
@@ -93,11 +93,12 @@ impl TopologyService {
         expiring.map(problem).collect()
     }
 
+    /// Until an upgrade is finished, members of an earlier version may call, and they send no proof.
     fn peer_port_problem(&self) -> Option<health::Problem> {
         let member = self.context.member();
-        let reason = self.peer_port.open_reason().filter(|_| member.auth_cache().is_enabled())?;
+        self.peer_port.open_reason().filter(|_| member.auth_cache().is_enabled() && !member.requires_peer_proofs())?;
         let name = member.peers().name_or_id(member.member_id().0);
-        let text = format!("peer port open to clients, who are root there: member {name}, {reason}");
+        let text = format!("peer port open to clients, because the feature level is below 6: member {name}");
         Some(health::Problem { member: Some(member.member_id()), ..health::Problem::new(text, Remedy::OPEN_PEER_PORT) })
     }
 
@@ -136,8 +137,8 @@ impl TopologyService {
     /// most.
     async fn answer(&self, request: TopologyRequest, call: CallContext) -> Result<TopologyResponse, Status> {
         let context = &self.context;
-        if context.member().replica().live_leader().is_some() && !matches!(call.caller, Caller::User(_)) {
-            self.context.authenticator().authorize(&call.caller, &[RequiredAccess::User], call.deadline).await?;
+        if context.member().replica().live_leader().is_some() {
+            context.authenticator().require_user(&call.caller, call.deadline).await?;
         }
         let deadline = match request.peer_wait_ms {
             0 => call.deadline,

@@ -12,6 +12,7 @@ mod cost;
 pub(super) mod deferred_ranges;
 mod forward;
 mod release;
+mod storage_limit;
 
 use holdfast_base::metrics::RejectionReason;
 use holdfast_base::rt;
@@ -86,10 +87,11 @@ impl ApiContext {
             Some(Outcome::Rejection(rejection)) if rejection.reason() == Reason::NotPrimary => {
                 Err(self.reject_as_secondary(call))
             }
-            Some(Outcome::Rejection(rejection)) => {
+            Some(Outcome::Rejection(mut rejection)) => {
                 if rejection.reason() == Reason::StorageLimit {
                     let metrics = &self.member().state_metrics().admission;
                     metrics.count_rejection(call.class.priority(), RejectionReason::StorageLimit);
+                    storage_limit::hide_usage_of_others(self, &call.caller, &mut rejection);
                 }
                 Err(grpc_status::from_rejection(&rejection))
             }

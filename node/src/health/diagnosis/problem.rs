@@ -42,7 +42,7 @@ remedies! {
     NO_LEADER "journalctl -u holdfast | grep 'peer unreachable'" "docs/runbooks/peer-unreachable.md"
     NO_PRIMARY "holdfastctl replication status" "docs/runbooks/no-primary.md"
     NO_QUORUM "holdfastctl topology" "docs/runbooks/quorum-loss.md"
-    OPEN_PEER_PORT "journalctl -u holdfast | grep 'peer port open'" "docs/runbooks/open-peer-port.md"
+    OPEN_PEER_PORT "holdfastctl upgrade finish" "docs/operate/upgrades.md#feature-levels"
     OVERLOAD "holdfastctl events --kind overload" "docs/operate/overload.md#requests-are-rejected"
     PEER_PORT "holdfastctl member list" "docs/runbooks/peer-unreachable.md"
     READ_STALL "iostat -x 1" "docs/runbooks/read-stall.md"
