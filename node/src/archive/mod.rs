@@ -11,8 +11,8 @@
 //! - Segments may overlap, because committed entries are the same on all members. So any member may upload, and two may
 //!   do so at once. A hash chain over the entries proves that segments belong together.
 //! - With a key, all objects are encrypted and authenticated (`encryption/`).
-//! - A secondary cluster reads the log as it grows (`tail.rs`), and finds the next primary in `epochs.rs`.
-//! - A restore that continues in the same store marks the timelines that it replaces (`lineage.rs`).
+//! - A secondary cluster reads the log as it grows (`tail.rs`), and finds the next primary in `epochs/`.
+//! - A restore that continues in the same store marks the timelines that it replaces (`epochs/lineage.rs`).
 //! - Only `archiver/` needs a running member. It decides who uploads what, and when.
 //!
 //! See decisions/0022, and docs/internals/formats.md for the objects.
@@ -23,7 +23,6 @@ mod catalog;
 mod encryption;
 mod epochs;
 mod error;
-mod lineage;
 mod log_reader;
 mod merge;
 mod objects;
@@ -43,9 +42,8 @@ pub use archiver::{ArchiveSettings, Archiver, ArchiverDeps, Scratch};
 pub use base::{Base, BaseSource};
 pub use catalog::{Catalog, SegmentEntry};
 pub use encryption::{ArchiveStore, KeySources, read_key_file};
-pub use epochs::EpochEntry;
+pub use epochs::{EpochEntry, RelatedTimeline};
 pub use error::ArchiveError;
-pub use lineage::RelatedTimeline;
 pub use objects::Archive;
 pub use progress::Progress;
 pub use replay::{Stop, write_effects};

@@ -42,7 +42,7 @@ use super::bbolt_writer::{self, BboltEntry, Child, FIRST_PAGE, LeafSize, PAGE_BY
 pub(super) const ORIGIN_BUCKET: &str = "holdfastOrigin";
 pub(super) const IDEMPOTENCY_BUCKET: &str = "holdfastIdempotency";
 pub(super) const POLICY_BUCKET: &str = "holdfastPolicy";
-/// The first key of these two: the newest revision. etcd keeps the buckets while it goes on, and then they are outdated.
+/// The first key of these two: the newest revision. etcd keeps them while it goes on, and then they are outdated.
 pub(super) const SAVED_AT: &[u8] = b"\0revision";
 
 /// The oldest etcd release that can restore the file. Later ones migrate it.

@@ -1,7 +1,7 @@
 //! Stops a member whose cluster was replaced by a restore (decisions/0040).
 //!
-//! The member stores the fact in the file `REPLACED`, a `holdfast.peer.v1.ClusterReplacement`, and restarts. A start that
-//! finds the file serves nothing, also if the archive and the restored cluster are out of reach by then.
+//! The member stores the fact in the file `REPLACED`, a `holdfast.peer.v1.ClusterReplacement`, and restarts. A start
+//! that finds the file serves nothing, also if the archive and the restored cluster are out of reach by then.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -29,7 +29,6 @@ mod lost_terms;
 mod offline;
 mod open;
 mod rejoin;
-mod replaced;
 mod self_replacement;
 pub mod settings;
 mod shutdown;
@@ -81,8 +80,8 @@ use data_dir::identity::NodeIdentity;
 use listeners::{Listeners, PortOptions, RunningServers, ServerBuilder, self_signed_hosts};
 use open::{OpenContext, OpenedData, ResolvedIdentity, open_all, resolve_identity};
 use startup::ports::StartupPorts;
-use startup::publish;
 use startup::router::SwappableRouter;
+use startup::{publish, replaced};
 
 /// Whether the data directory belongs to a member, which ran before or was restored from a snapshot file. A directory
 /// that cannot be read is reported when the node starts.

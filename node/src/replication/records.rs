@@ -1,5 +1,5 @@
-//! Keeps the records of promotions in the archives (`archive/epochs.rs`), and stops a primary that finds the mark of a
-//! forced one. Stops a member that finds the mark of a restore there (`archive/lineage.rs`).
+//! Keeps the records of promotions in the archives (`archive/epochs/`), and stops a primary that finds the mark of a
+//! forced one. Stops a member that finds the mark of a restore there (`archive/epochs/lineage.rs`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

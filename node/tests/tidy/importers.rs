@@ -104,8 +104,10 @@ const RULES: [Rule; 16] = [
     Rule {
         paths: &["std::fs", "rustix::fs"],
         // metrics/process.rs reads /proc, which is not a disk. net/server/listener.rs removes Unix sockets.
+        // env/owner.rs reads owners and links, which only the real disk has.
         allowed: &[
             "env/real.rs",
+            "env/owner.rs",
             "storage/rocks/mod.rs",
             "storage/rocks/",
             "metrics/process.rs",

@@ -116,7 +116,7 @@ async fn data_directory_may_be_a_mount_point() {
 
     let ran = restore(&cluster, &file, disk.root());
     assert_eq!(ran.code, Some(0), "{}", ran.combined_output());
-    assert_eq!(names(disk.root()), ["RESTORE", "lost+found", "snapshots", "state"]);
+    assert_eq!(names(disk.root()), ["ORIGIN", "RESTORE", "lost+found", "snapshots", "state"]);
     let again = restore(&cluster, &file, disk.root());
     assert!(again.code == Some(1) && again.combined_output().contains("not empty"), "{}", again.combined_output());
 

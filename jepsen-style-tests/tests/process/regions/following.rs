@@ -108,11 +108,9 @@ async fn archive_of_a_secondary_restores_to_a_primary() {
     expect(&west.ctl("backup verify --level replay"), 0, &["0 gaps, 0 problems"]);
 
     let restored = Region::empty("restored", Store::new(), 1);
-    expect(
-        &restored.ctl(&format!("init --timeout=60s --restore-from {} --to latest", west.store.location.url)),
-        0,
-        &["a primary of its own"],
-    );
+    let restore = format!("init --timeout=60s --restore-from {} --to latest", west.store.location.url);
+    expect(&restored.ctl(&restore), 1, &["not from a primary"]);
+    expect(&restored.ctl(&format!("{restore} --new-primary")), 0, &["created from"]);
     assert_eq!(restored.keys("").await, east.keys("").await);
     assert!(restored.put("key", "own").await > revision);
 }

@@ -15,8 +15,8 @@
 //! token is the operator's, with the digest of the snapshot appended. So the IDs depend on the restored state, and
 //! members restored from different files, or not restored at all, do not form a cluster.
 //!
-//! After a restore, `ORIGIN` beside it has a `holdfast.peer.v1.BackupOrigin` and a crc32. With it, the first start finds
-//! the cluster that it replaces. `init` has done that already, and leaves the file out.
+//! After a restore, `ORIGIN` beside it has a `holdfast.peer.v1.BackupOrigin` and a crc32. With it, the first start
+//! finds the cluster that it replaces. `init` has done that already, and leaves the file out.
 //!
 //! The state in the directory is at [`BOOTSTRAP_LOG_ID`], where every cluster begins. The log begins after it, so
 //! members that join later receive the state as a snapshot.

@@ -4,6 +4,7 @@
 
 pub(super) mod ports;
 pub(super) mod publish;
+pub(super) mod replaced;
 pub(super) mod replay;
 pub(super) mod router;
 pub(super) mod salvage;

@@ -14,10 +14,10 @@ use holdfast_base::rt;
 use holdfast_proto::archive::ReplacementRecord;
 use holdfast_proto::peer::{BackupOrigin, ClusterReplacement};
 
-use super::catalog::log_end_in;
-use super::error::split_damage;
-use super::objects::{ENDS, EPOCHS, numbers_in};
-use super::{Archive, ArchiveError, ArchiveStore, ObjectInfo};
+use crate::archive::catalog::log_end_in;
+use crate::archive::error::split_damage;
+use crate::archive::objects::{ENDS, EPOCHS, numbers_in};
+use crate::archive::{Archive, ArchiveError, ArchiveStore, ObjectInfo};
 
 /// For a few small requests to each timeline.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -99,7 +99,7 @@ impl Archive {
         Ok(BackupOrigin { history_id, peer_urls, ..BackupOrigin::default() })
     }
 
-    /// A cluster with a quorum writes a new one every [`super::LOG_END_INTERVAL`], also while it is idle.
+    /// A cluster with a quorum writes a new one every [`crate::archive::LOG_END_INTERVAL`], also while it is idle.
     pub async fn last_log_end(&self) -> Result<Option<ObjectInfo>, ArchiveError> {
         Ok(self.list(ENDS).await?.into_iter().max_by_key(|object| log_end_in(&object.key)))
     }

@@ -10,14 +10,14 @@ use holdfast_base::rt;
 use holdfast_proto::peer::ClusterReplacement;
 use holdfast_proto::status_text::CLUSTER_REPLACED;
 
-use super::StartError;
-use super::io::Io;
-use super::open::{ResolvedIdentity, spawn_disk_work};
-use super::settings::Settings;
-use super::startup::router::{SwappableRouter, bootstrap_peer_routes};
-use super::startup::status::StartupStatus;
+use super::router::{SwappableRouter, bootstrap_peer_routes};
+use super::status::StartupStatus;
 use crate::archive::Archive;
 use crate::member::replaced;
+use crate::node::StartError;
+use crate::node::io::Io;
+use crate::node::open::{ResolvedIdentity, spawn_disk_work};
+use crate::node::settings::Settings;
 use crate::raft::Acknowledged;
 
 /// A member starts without its archive after this time, and checks it again while it runs.

@@ -7,6 +7,8 @@
 //! Each cluster records the epochs that it enters in its own timeline. A forced one is also put into the timelines of
 //! the clusters that may still be primaries, where it is *the mark*. Retention keeps them all.
 
+mod lineage;
+
 use bytes::Bytes;
 use holdfast_proto::archive::EpochRecord;
 use holdfast_proto::log::Epoch;
@@ -14,6 +16,7 @@ use holdfast_proto::peer::ClusterReplacement;
 use holdfast_proto::v1::ReplicatedCluster;
 use prost::Message as _;
 
+pub use self::lineage::RelatedTimeline;
 use super::error::split_damage;
 use super::objects::{EPOCHS, numbers_in};
 use super::{Archive, ArchiveError, ObjectInfo};
