@@ -1,5 +1,7 @@
 //! Scenarios of the Rust client against simulated members.
 
+mod holders;
+
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
