@@ -5,6 +5,7 @@ use std::path::Path;
 use futures::channel::mpsc;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use holdfast_base::types::FeatureLevel;
 use holdfast_jepsen::testbed::process::{
     End, ProcessCluster, ProcessClusterSpec, Rule, WAIT_TIMEOUT, http_get, metric_value, until,
 };
@@ -21,6 +22,7 @@ use holdfast_proto::etcdserverpb::{
 use holdfast_proto::v3electionpb::CampaignRequest;
 use holdfast_proto::v3electionpb::election_client::ElectionClient;
 use holdfast_store::auth::{SIMPLE_SECRET_BYTES, SimpleToken, TokenKey};
+use holdfast_store::storage::{Batch, Column, Store, feature_level_row};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::Code;
@@ -274,11 +276,11 @@ async fn large_compressed_request_of_an_unknown_caller_waits_for_nothing() {
 /// The feature level of a new cluster stays low until all of its members have started.
 #[tokio::test(flavor = "multi_thread")]
 async fn unsigned_tokens_are_reported_and_end_when_the_feature_level_is_raised() {
-    let mut cluster = ProcessCluster::prepare(&spec(3));
-    (0..2).for_each(|node| cluster.spawn(node));
-    let client = holdfast_client::Client::connect([cluster.endpoint(0)], Default::default()).expect("options");
-    until(WAIT_TIMEOUT, "a write", || async { client.put("key", "value").await.map_err(|error| error.to_string()) })
-        .await;
+    let mut cluster = ProcessCluster::start(&spec(1)).await;
+    cluster.terminate(0).await;
+    set_feature_level(cluster.data_dir(0), FeatureLevel::MEMBER_ROLES);
+    cluster.restart(0).await;
+    let client = cluster.client();
     client.user_add("root", Some(ROOTS_PASSWORD)).await.expect("added");
     client.user_grant_role("root", "root").await.expect("granted");
     client.auth_enable().await.expect("enabled");
@@ -287,12 +289,21 @@ async fn unsigned_tokens_are_reported_and_end_when_the_feature_level_is_raised()
     let status = crate::operator::ctl(&cluster, &[&format!("--user=root:{ROOTS_PASSWORD}"), "status"], 10).await;
     assert!(status.contains("tokens can be forged"), "{status}");
 
-    cluster.spawn(2);
+    crate::operator::ctl(&cluster, &[&format!("--user=root:{ROOTS_PASSWORD}"), "upgrade", "finish"], 0).await;
     until(WAIT_TIMEOUT, "rejection of the token", || async {
         let error = get(&cluster, 0, "key", Some(&unsigned)).await.err();
         error.filter(|error| error.message() == INVALID_TOKEN).ok_or_else(|| "it is valid".to_owned())
     })
     .await;
+}
+
+/// Makes a stopped member that of a cluster which has not finished its upgrade.
+fn set_feature_level(data_dir: &std::path::Path, level: FeatureLevel) {
+    let io = holdfast_node::node::io::Io::real();
+    let store = Store::open(io.engines, io.disk, data_dir, FeatureLevel::SUPPORTED).expect("a state");
+    let (mut batch, (key, row)) = (Batch::default(), feature_level_row(level, ""));
+    batch.put(Column::Meta, key, row);
+    store.engine().write(batch).and_then(|()| store.engine().flush()).expect("written");
 }
 
 #[tokio::test(flavor = "multi_thread")]
