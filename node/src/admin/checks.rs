@@ -12,6 +12,7 @@ const CHECK_MS_MAX: u64 = 5_000;
 
 const NO_FIRST_COMMIT: &str = "read timed out: no commit of the new leader has arrived; run `holdfastctl status`";
 const REPLAYING: &str = "this member is replaying its log; `holdfastctl topology` shows the progress";
+const JOINING: &str = "the cluster is still forming, or this member is joining it; run `holdfastctl status`";
 const NOT_CONFIRMED: &str = "read timed out: this member or its leader is behind; run `holdfastctl status`";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +25,8 @@ pub enum Check {
     DataCorruption,
     /// This member is a voter or a read replica.
     NonLearner,
-    /// The cluster has this member's name, zone and client URLs. Not a check of etcd, which serves nothing before that.
+    /// The cluster has formed, and has this member's name, zone and client URLs. Not a check of etcd, which serves
+    /// nothing before that.
     Published,
     /// The disk takes new entries. Not a check of etcd, which stops without space.
     Disk,
@@ -73,8 +75,13 @@ impl Check {
             }
             Check::Published => {
                 let agreed = member.applied_members().map_err(|error| error.to_string())?;
-                let is_known = agreed.has_published(member.member_id());
-                if is_known { Ok(()) } else { Err("client URLs not published yet".to_owned()) }
+                if !agreed.has_published(member.member_id()) {
+                    Err("client URLs not published yet".to_owned())
+                } else if health.has(Condition::Joining) {
+                    Err(JOINING.to_owned())
+                } else {
+                    Ok(())
+                }
             }
             Check::DataCorruption | Check::NonLearner | Check::Disk => Ok(()),
         }

@@ -19,7 +19,7 @@ pub fn reload_on_hangup() -> io::Result<impl Future<Output = ()>> {
                 tracing::error!(%error, doc = "docs/runbooks/log-lines-lost.md", "log reopening failed");
             }
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     })
 }
 

@@ -151,8 +151,8 @@ fn multi_level_tree_is_read() {
     assert_eq!(rows(back.as_ref(), Column::History), rows(state.engine.as_ref(), Column::History));
     let summary = open(&bytes, DigestCheck::Required).unwrap().summary().unwrap();
     assert_eq!((summary.revision, summary.bytes), (Revision(402), bytes.len() as u64 - 32));
-    // The keys, two entries of auth, the cluster version, and two of meta.
-    assert_eq!(summary.entries, 401 + 2 + 1 + 2);
+    // The keys, two entries of auth, the cluster version, two of meta, and the origin.
+    assert_eq!(summary.entries, 401 + 2 + 1 + 2 + 1);
 }
 
 #[test]

@@ -98,7 +98,7 @@ fn empty_state_gives_a_valid_snapshot() {
     assert_eq!(file.total_bytes(), bytes.len() as u64);
     let buckets = buckets(&bytes);
     let names: Vec<&str> = buckets.keys().map(String::as_str).collect();
-    let all = "alarm auth authRoles authUsers cluster key lease members members_removed meta";
+    let all = "alarm auth authRoles authUsers cluster holdfastOrigin key lease members members_removed meta";
     assert_eq!(names.join(" "), all);
     assert!(buckets["key"].is_empty());
 }

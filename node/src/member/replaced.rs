@@ -37,8 +37,7 @@ pub async fn store(disk: &Arc<dyn Disk>, data_dir: &Path, replacement: &ClusterR
 }
 
 impl Member {
-    /// Never returns.
-    pub async fn stop_as_replaced<T>(&self, replacement: &ClusterReplacement) -> T {
+    pub async fn stop_as_replaced(&self, replacement: &ClusterReplacement) -> ! {
         store(self.disk(), self.data_dir(), replacement).await;
         self.halt().restart(&format!("cluster replaced by {replacement}"), DOC);
         std::future::pending().await

@@ -347,6 +347,16 @@ impl ProcessCluster {
         self.set_role(index, JoinMode::ByItself, &initial_cluster);
     }
 
+    /// Starts the node with `--join` and no data, as on a new disk.
+    pub fn spawn_empty(&mut self, index: NodeIndex) {
+        self.kill9(index);
+        if self.data_dir(index).exists() {
+            self.wipe(index);
+        }
+        self.use_join(index);
+        self.spawn(index);
+    }
+
     /// For the next start, instead of the log.
     pub fn set_stderr(&mut self, index: NodeIndex, stderr: impl Into<Stdio>) {
         self.nodes[index].stderr = Some(stderr.into());

@@ -69,7 +69,8 @@ async fn new_member_serves_no_reads_from_its_empty_state() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn late_initial_member_serves_no_reads_from_its_empty_state() {
-    let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3).proxied_peers(1));
+    let spec = ProcessClusterSpec::holdfast(3).proxied_peers(1).flag("--confirm-new-cluster", "always");
+    let mut cluster = ProcessCluster::prepare(&spec);
     (0..2).for_each(|index| cluster.spawn(index));
     cluster.wait_for_log(0, "ready to serve client requests").await;
     check_rejects_until_caught_up(cluster, 2).await;

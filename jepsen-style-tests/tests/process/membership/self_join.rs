@@ -4,18 +4,9 @@ use holdfast_jepsen::testbed::process::{Load, NodeIndex, ProcessCluster, Process
 
 use crate::archive::fixture::{ctl, expect, run_words};
 
-fn start_empty(cluster: &mut ProcessCluster, node: NodeIndex) {
-    cluster.kill9(node);
-    if cluster.data_dir(node).exists() {
-        cluster.wipe(node);
-    }
-    cluster.use_join(node);
-    cluster.spawn(node);
-}
-
 fn initialized() -> ProcessCluster {
     let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3));
-    (0..3).for_each(|node| start_empty(&mut cluster, node));
+    (0..3).for_each(|node| cluster.spawn_empty(node));
     expect(&ctl(&cluster, "init --timeout=60s"), 0, &["created"]);
     expect(&ctl(&cluster, "put precious data"), 0, &[]);
     cluster
@@ -32,19 +23,19 @@ async fn members_join_replace_themselves_and_leave_under_writes() {
     expect(&ctl(&cluster, "init"), 0, &["exists already"]);
     let load = Load::start(&cluster, "w", 3, 16);
     let (lost, old_id) = (0, cluster.member_id(0).await);
-    start_empty(&mut cluster, lost);
+    cluster.spawn_empty(lost);
     wait_ready(&cluster, lost).await;
     assert!(cluster.member_id(lost).await != old_id && cluster.members().await.len() == 3);
 
     let added = cluster.add_machine("a");
-    start_empty(&mut cluster, added);
+    cluster.spawn_empty(added);
     wait_ready(&cluster, added).await;
     expect(&ctl(&cluster, "move-leader n4"), 0, &[]);
     for _ in 0..2 {
         expect(&ctl(&cluster, "member decommission n4"), 0, &["n4 decommissioned"]);
     }
     cluster.wait_for_log(added, "n4 was decommissioned").await;
-    start_empty(&mut cluster, added);
+    cluster.spawn_empty(added);
     cluster.wait_for_log(added, "n4 was decommissioned").await;
     assert_eq!(cluster.members().await.len(), 3);
 
@@ -60,7 +51,7 @@ async fn emptied_majority_waits_and_init_creates_nothing() {
     let mut cluster = initialized();
     let cluster_id = cluster.client().member_list().await.unwrap().header.unwrap().cluster_id;
     (0..3).for_each(|node| cluster.kill9(node));
-    (0..2).for_each(|node| start_empty(&mut cluster, node));
+    (0..2).for_each(|node| cluster.spawn_empty(node));
     cluster.wait_for_log(0, "waiting to join").await;
     expect(&ctl(&cluster, "init --timeout=2s"), 1, &["must answer and be empty", &cluster.peer_url(2)]);
     expect(&ctl(&cluster, "--user=root:secret status"), 2, &["it is empty"]);
@@ -73,7 +64,7 @@ async fn emptied_majority_waits_and_init_creates_nothing() {
     assert_eq!(survivor.get("precious").serializable().await.unwrap().kvs[0].value, "data");
 
     (0..3).for_each(|node| cluster.kill9(node));
-    (0..3).for_each(|node| start_empty(&mut cluster, node));
+    (0..3).for_each(|node| cluster.spawn_empty(node));
     cluster.wait_for_log(2, "waiting to join").await;
     expect(&ctl(&cluster, &format!("init --timeout=1s --cluster-id={cluster_id:x}")), 1, &["not found"]);
 }
@@ -84,7 +75,7 @@ async fn wrong_cluster_and_name_in_use_are_rejected() {
     for (flag, error) in [("--initial-cluster-token=other", "wrong cluster"), ("--name=n2", "name in use")] {
         let stranger = cluster.add_machine("a");
         cluster.add_flag(stranger, flag);
-        start_empty(&mut cluster, stranger);
+        cluster.spawn_empty(stranger);
         assert_eq!(cluster.wait_exit(stranger).await.code(), Some(2));
         assert!(cluster.log_text(stranger).contains(error), "{}", cluster.log_text(stranger));
     }
@@ -95,15 +86,15 @@ async fn wrong_cluster_and_name_in_use_are_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn init_creates_no_cluster_beside_one_that_has_grown() {
     let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(1));
-    start_empty(&mut cluster, 0);
+    cluster.spawn_empty(0);
     expect(&ctl(&cluster, "init --timeout=60s"), 0, &["created"]);
     for zone in ["b", "c"] {
         let added = cluster.add_machine(zone);
-        start_empty(&mut cluster, added);
+        cluster.spawn_empty(added);
         wait_ready(&cluster, added).await;
     }
     expect(&ctl(&cluster, "move-leader n2"), 0, &[]);
-    start_empty(&mut cluster, 0);
+    cluster.spawn_empty(0);
     let init = run_words(&holdfastctl_bin(), &format!("--endpoints={} init --timeout=10s", cluster.endpoint(0)));
     expect(&init, 1, &["n1 is called by a cluster that exists"]);
 }
@@ -114,7 +105,7 @@ async fn new_machine_takes_the_name_of_a_lost_one() {
     cluster.kill9(2);
     let successor = cluster.add_machine("c");
     cluster.add_flag(successor, "--name=n3");
-    start_empty(&mut cluster, successor);
+    cluster.spawn_empty(successor);
     wait_ready(&cluster, successor).await;
     let members = cluster.members().await;
     assert!(members.len() == 3 && members.iter().any(|it| it.peer_ur_ls == [cluster.peer_url(successor)]));
@@ -125,10 +116,10 @@ async fn roles_are_kept_by_init_and_by_a_join() {
     let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(4));
     cluster.add_flag(0, "--role=witness");
     cluster.add_flag(1, "--role=read-replica");
-    (0..4).for_each(|node| start_empty(&mut cluster, node));
+    (0..4).for_each(|node| cluster.spawn_empty(node));
     expect(&ctl(&cluster, "init --timeout=60s"), 0, &["created"]);
     for node in [0, 1] {
-        start_empty(&mut cluster, node);
+        cluster.spawn_empty(node);
         wait_ready(&cluster, node).await;
     }
     expect(&ctl(&cluster, "topology"), 0, &["3 of 3 voters up", "witness", "read-replica"]);
@@ -140,7 +131,7 @@ async fn members_of_a_cluster_with_etcds_flags_are_replaced() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     expect(&ctl(&cluster, "put precious data"), 0, &[]);
     let flags = cluster.args(1).join(" ");
-    start_empty(&mut cluster, 0);
+    cluster.spawn_empty(0);
     wait_ready(&cluster, 0).await;
 
     expect(&ctl(&cluster, "member remove n2"), 0, &[]);

@@ -116,7 +116,7 @@ async fn tools_skip_starting_member() {
     // The other initial members are down.
     let topology = ctl(&waiting.endpoints(), "topology");
     assert_eq!(topology.code, Some(NO_ANSWER), "{}", topology.combined_output());
-    let reason = "waiting for bootstrap quorum: 1 of 2 ready; no answer from ";
+    let reason = "waiting for bootstrap quorum: 1 of 3 ready; no answer from ";
     assert!(topology.err().contains(reason), "{}", topology.combined_output());
     let endpoints = [waiting.endpoint(0), working.endpoint(0)];
     // The first endpoint is selected at random.

@@ -44,7 +44,8 @@ async fn only_uri_of_a_certificate_names_its_user() {
 async fn members_know_one_another_by_uri_in_both_directions() {
     let fixture = TlsFixture::new();
     let foreign = Authority::new(fixture.folder.path(), "foreign");
-    let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(5).https_for_peers());
+    let spec = ProcessClusterSpec::holdfast(5).https_for_peers().flag("--confirm-new-cluster", "always");
+    let mut cluster = ProcessCluster::prepare(&spec);
     for node in 0..cluster.len() {
         // The last two have the right host. The others have none.
         let own = match node {

@@ -68,7 +68,7 @@ pub async fn run(health: Arc<Health>) {
     };
     let has_leader = || !health.has(Condition::NoLeader);
     let replacement = probe_all(health.member.peers(), &health.view, has_leader, on_result).await;
-    health.member.stop_as_replaced(&replacement).await
+    health.member.stop_as_replaced(&replacement).await;
 }
 
 /// Calls `on_result` after each change of the view. Returns only if an answer shows that the cluster was replaced.

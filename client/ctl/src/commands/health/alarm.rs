@@ -60,7 +60,7 @@ impl Simple for Alarms {
         let mut out = String::new();
         for one in &self.answer.alarms {
             let alarm = AlarmType::try_from(one.alarm).unwrap_or_default().as_str_name();
-            let (id, name) = (one.member_id, printable(&self.name_of(one.member_id)));
+            let (id, name) = (one.member_id, printable(self.name_of(one.member_id)));
             let _ = writeln!(out, "memberID:{id} alarm:{alarm} name:{name} id:{id:x}");
         }
         out.into_bytes()

@@ -252,7 +252,7 @@ pub(super) async fn try_initialize(session: &Session, args: &InitArgs) -> Result
 
 enum Found {
     Cluster(u64),
-    Empty(EmptyMember),
+    Empty(Box<EmptyMember>),
     /// With the errors.
     Nothing(String),
 }
@@ -262,7 +262,7 @@ async fn survey(session: &Session) -> Result<Found, Failure> {
     let client = &session.client;
     let query = async |endpoint: &String| {
         Ok::<_, Error>(match client.empty_member(endpoint).await? {
-            Some(member) if member.cluster_id == 0 => Found::Empty(member),
+            Some(member) if member.cluster_id == 0 => Found::Empty(Box::new(member)),
             Some(member) => Found::Cluster(member.cluster_id),
             None => Found::Cluster(client.status(endpoint).await?.header.unwrap_or_default().cluster_id),
         })

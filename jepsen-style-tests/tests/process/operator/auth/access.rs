@@ -273,7 +273,7 @@ async fn large_compressed_request_of_an_unknown_caller_waits_for_nothing() {
     assert_eq!(error_message(kv.range(with_token(get, Some(&claims.to_text(b"guess")))).await), INVALID_TOKEN);
 }
 
-/// The feature level of a new cluster stays low until all of its members have started.
+/// A cluster of an earlier release keeps its level until the leader raises it.
 #[tokio::test(flavor = "multi_thread")]
 async fn unsigned_tokens_are_reported_and_end_when_the_feature_level_is_raised() {
     let mut cluster = ProcessCluster::start(&spec(1)).await;

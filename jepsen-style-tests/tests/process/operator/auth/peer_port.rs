@@ -11,19 +11,10 @@ use crate::archive::fixture::{ctl, expect};
 
 const NOT_RECORDED: &str = "at a peer URL that is recorded for it";
 
-fn start_empty(cluster: &mut ProcessCluster, node: NodeIndex) {
-    cluster.kill9(node);
-    if cluster.data_dir(node).exists() {
-        cluster.wipe(node);
-    }
-    cluster.use_join(node);
-    cluster.spawn(node);
-}
-
 async fn with_users() -> ProcessCluster {
     let spec = ProcessClusterSpec::holdfast(3).flag("--bcrypt-cost", 4).flag("--audit-log-path", "stderr");
     let mut cluster = ProcessCluster::prepare(&spec);
-    (0..3).for_each(|node| start_empty(&mut cluster, node));
+    (0..3).for_each(|node| cluster.spawn_empty(node));
     expect(&ctl(&cluster, "init --timeout=60s"), 0, &["created"]);
     expect(&ctl(&cluster, "wait --ready --timeout=60s"), 0, &[]);
     set_up(&cluster).await;
@@ -61,14 +52,14 @@ async fn only_members_and_announced_ones_pass_the_peer_port() {
     cluster.kill9(lost);
     let (added, impostor) = (cluster.add_machine("a"), cluster.add_machine("a"));
     cluster.add_flag(impostor, &format!("--name={}", cluster.name(lost)));
-    [added, impostor].into_iter().for_each(|node| start_empty(&mut cluster, node));
+    [added, impostor].into_iter().for_each(|node| cluster.spawn_empty(node));
     for node in [added, impostor] {
         cluster.wait_for_log(node, NOT_RECORDED).await;
     }
     cluster.kill9(impostor);
     cluster.forget_machines(impostor);
 
-    start_empty(&mut cluster, lost);
+    cluster.spawn_empty(lost);
     wait_ready(&cluster, lost).await;
     as_root(&cluster, &format!("member add n4 --peer-urls={}", cluster.peer_url(added)));
     wait_ready(&cluster, added).await;
@@ -87,7 +78,7 @@ async fn follower_accepts_a_leader_that_was_added_while_it_was_down() {
     let added = cluster.add_machine("a");
     cluster.kill9(follower);
     as_root(&cluster, &format!("member add n4 --learner --peer-urls={}", cluster.peer_url(added)));
-    start_empty(&mut cluster, added);
+    cluster.spawn_empty(added);
     cluster.wait_for_log(added, "ready to serve").await;
     for command in ["member promote n4", "move-leader n4"] {
         until(WAIT_TIMEOUT, command, || async {
