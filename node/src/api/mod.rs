@@ -73,13 +73,13 @@ use crate::replication::Replicator;
 use crate::requests::{Admission, Leases, Reads, Writes};
 
 pub use call::audit_files::{AuditChain, AuditRetention, verify_audit_log};
-pub use call::audit_log::AuditSettings;
+pub use call::audit_log::{AuditSettings, audit_init};
 pub use call::authenticator::FromGateway;
 pub use call::client_kind::ClientKind;
 pub use etcd::snapshot_stream::remove_leftover_checkpoints;
 pub use grpc_status::starting;
 pub use peer::gate::{PeerGate, not_proven};
-pub use proxy::InboundCalls;
+pub use proxy::{InboundCalls, client_address};
 pub use wire::large_response::EncodedResponse;
 pub use wire::pieces::PieceWriter;
 

@@ -22,6 +22,7 @@ use holdfast_base::env::{Disk, Halt, Output, Priority};
 use holdfast_base::metrics::GrpcMetrics;
 use holdfast_base::rt;
 use holdfast_base::types::{MemberId, Rfc3339};
+use holdfast_proto::peer::bootstrap_server;
 use serde_json::{Map, Value};
 use tokio::sync::mpsc;
 use tonic::Code;
@@ -146,6 +147,41 @@ impl AuditLog {
             queue.lost.add(1, lost_before);
         }
     }
+}
+
+/// Writes the line of `init`, which precedes the member's services and their [`AuditLog`]. Blocks.
+pub fn audit_init(
+    settings: &AuditSettings,
+    disk: &Arc<dyn Disk>,
+    member: MemberId,
+    remote: Option<SocketAddr>,
+    about: String,
+) {
+    if *settings == AuditSettings::Off {
+        return;
+    }
+    let record = AuditRecord {
+        kind: AuditKind::AdminAction,
+        request: 0,
+        remote,
+        via: None,
+        user: String::new(),
+        service: bootstrap_server::SERVICE_NAME,
+        method: "Init",
+        resource: about,
+        code: Code::Ok,
+        reason: String::new(),
+        revision: 0,
+        auth_revision: 0,
+    };
+    let (mut sink, line) = (AuditSink::new(settings, disk), format_record(record, &member.to_string(), 0));
+    if let Err(error) = sink.append(&line).and(sink.copy_admin_actions(&line)) {
+        log_write_error(&error);
+    }
+}
+
+fn log_write_error(error: &std::io::Error) {
+    tracing::error!(%error, doc = "docs/operate/users.md", "audit log write failed");
 }
 
 /// Shortens a name for a description, so that it cannot displace the rest.
@@ -288,7 +324,7 @@ async fn run_writer(
         // Log each error once: a full disk stays full for a while.
         let reason = Some(error.to_string());
         if reported != reason {
-            tracing::error!(%error, doc = "docs/operate/users.md", "audit log write failed");
+            log_write_error(&error);
             reported = reason;
         }
     }

@@ -11,6 +11,7 @@
 //! no cluster or one. CockroachDB's `init` has the same shape.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +21,15 @@ use holdfast_base::env::Disk;
 use holdfast_base::types::{ClusterId, MemberRole};
 use holdfast_base::{mutant_active, rt};
 use holdfast_proto::peer::bootstrap_client::BootstrapClient;
+use holdfast_proto::peer::init_request::Source;
 use holdfast_proto::peer::init_response::{Created, Result as InitResult};
-use holdfast_proto::peer::{Blank, EmptyMember};
+use holdfast_proto::peer::{Blank, EmptyMember, InitRequest};
 use tonic::{Code, Status};
 
-use super::HELLO_TIMEOUT;
 use super::creation::Creation;
 use super::service::{BootstrapService, InitCall};
+use super::{HELLO_TIMEOUT, initial_member_identity};
+use crate::api::audit_init;
 use crate::archive::Progress;
 use crate::net::{self, Dialer};
 use crate::node::StartError;
@@ -55,7 +58,7 @@ pub async fn answer(
     io: &Io,
     dialer: &Dialer,
     service: &BootstrapService,
-    InitCall { request, reply }: InitCall,
+    InitCall { request, remote, reply }: InitCall,
 ) -> Result<bool, StartError> {
     let own = service.member();
     let result = match initial_members(&own, describe_all(&own, dialer).await) {
@@ -80,6 +83,9 @@ pub async fn answer(
                     .map_err(|source| StartError::Directory { path: dir, source })
             })
             .await?;
+            if let Ok(created) = &created {
+                audit(settings, io, remote, describe_creation(&request, created)).await?;
+            }
             created.map(InitResult::Created)
         }
         Err(Rejection::NotYet(obstacle)) => Ok(InitResult::Obstacle(obstacle)),
@@ -100,6 +106,28 @@ pub async fn answer(
     // The caller may have left.
     let _unheard = reply.send(result.map_err(|reason| Status::failed_precondition(format!("holdfast: {reason}"))));
     Ok(is_created)
+}
+
+async fn audit(settings: &Settings, io: &Io, remote: Option<SocketAddr>, about: String) -> Result<(), StartError> {
+    let (settings, disk) = (settings.clone(), Arc::clone(&io.disk));
+    spawn_disk_work(move || {
+        let settings = marker::apply_marker(settings, &*disk)?;
+        audit_init(&settings.audit, &disk, initial_member_identity(&settings).member, remote, about);
+        Ok(())
+    })
+    .await
+}
+
+/// Without the URL of the source, which may have credentials.
+fn describe_creation(request: &InitRequest, Created { cluster_id, point, .. }: &Created) -> String {
+    let source = match request.source {
+        None => "empty".to_owned(),
+        Some(Source::Archive(_)) => format!("from an archive: {point}"),
+        Some(Source::SnapshotFile(_)) => format!("from a snapshot: {point}"),
+        Some(Source::Follow(_)) => format!("as a secondary: {point}"),
+    };
+    let login = if request.root_password.is_empty() { "" } else { ", with --enable-auth" };
+    format!("cluster {} created{login}, {source}", ClusterId(*cluster_id))
 }
 
 async fn show_progress<T>(service: &BootstrapService, progress: &Progress) -> T {

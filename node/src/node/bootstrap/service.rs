@@ -1,5 +1,6 @@
 //! The service Bootstrap, which an empty member with `--join` serves until it has a cluster.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
+use crate::api::client_address;
 use crate::node::settings::Settings;
 use crate::node::startup::router::reject_early_request;
 use crate::node::startup::status::StartupStatus;
@@ -24,6 +26,7 @@ const CALL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// A call of Init. The loop of the start executes it, so that it never runs beside a join, and outlasts its caller.
 pub struct InitCall {
     pub request: InitRequest,
+    pub remote: Option<SocketAddr>,
     pub reply: oneshot::Sender<Result<InitResult, Status>>,
 }
 
@@ -129,7 +132,8 @@ impl Bootstrap for BootstrapService {
         let calls = self.init_calls.as_ref().ok_or_else(only_peers)?;
         let (reply, answer) = oneshot::channel();
         let is_creating = self.member.lock().is_creating;
-        let result = if is_creating || calls.try_send(InitCall { request: request.into_inner(), reply }).is_err() {
+        let call = InitCall { remote: client_address(request.extensions()), request: request.into_inner(), reply };
+        let result = if is_creating || calls.try_send(call).is_err() {
             InitResult::Obstacle("another `init` is running".to_owned())
         } else {
             answer.await.unwrap_or_else(|_| Ok(InitResult::Obstacle("the member has found a cluster".to_owned())))?
