@@ -28,6 +28,9 @@ const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 const CAPACITY_PARTS: u64 = 32;
 /// So that an almost full disk, which has its own alarm, does not take the history of a small state.
 const DISK_CAPACITY_BYTES_MIN: u64 = 256 * 1024 * 1024;
+/// The capacity is the highest of so many samples. Another program may fill the disk for a moment, and a compaction is
+/// final, on all members.
+const CAPACITY_SAMPLES: usize = 600;
 
 pub(super) enum Retention {
     Revisions(i64),
@@ -90,6 +93,8 @@ pub(super) struct SpaceRule {
     state_bytes: u64,
     /// The lowest size since the history last fitted.
     fitted_at_bytes: u64,
+    /// One for each [`SPACE_INTERVAL`], the newest last.
+    capacities: VecDeque<u64>,
 }
 
 impl SpaceRule {
@@ -97,7 +102,7 @@ impl SpaceRule {
         let reader = Arc::clone(member);
         let measure = move || Ok::<_, EngineError>((reader.usage()?, reader.disk().free_bytes(reader.data_dir())?));
         let (usage, free_bytes) = rt::spawn_blocking(measure).await.map_err(EngineError::Io)??;
-        let capacity_bytes = capacity_bytes(usage, member.limits().quota_bytes_max, free_bytes);
+        let capacity_bytes = self.lasting_capacity(capacity_bytes(usage, member.limits().quota_bytes_max, free_bytes));
         let Some(kept_bytes) = self.kept_bytes(usage.live_bytes, capacity_bytes) else { return Ok(None) };
         let engine = member.store().engine();
         let find = move || {
@@ -114,6 +119,14 @@ impl SpaceRule {
 
     pub fn record_compaction(&mut self) {
         self.fitted_at_bytes = self.state_bytes;
+    }
+
+    fn lasting_capacity(&mut self, newest_bytes: u64) -> u64 {
+        if self.capacities.len() == CAPACITY_SAMPLES {
+            self.capacities.pop_front();
+        }
+        self.capacities.push_back(newest_bytes);
+        self.capacities.iter().copied().fold(0, u64::max)
     }
 
     /// How many bytes of events may stay. `None` if no compaction is due.
@@ -160,6 +173,14 @@ mod tests {
         let usage = Usage { total_bytes: GIB, live_bytes: GIB };
         assert_eq!(capacity_bytes(usage, 8 * GIB, 100 * GIB), 8 * GIB);
         assert_eq!(capacity_bytes(usage, 8 * GIB, GIB + ENOUGH_BYTES), 2 * GIB);
+    }
+
+    #[test]
+    fn shortage_of_the_disk_counts_only_if_it_lasts() {
+        let mut rule = SpaceRule::default();
+        assert_eq!(rule.lasting_capacity(8 * GIB), 8 * GIB);
+        assert!((1..CAPACITY_SAMPLES).all(|_| rule.lasting_capacity(GIB) == 8 * GIB));
+        assert_eq!(rule.lasting_capacity(GIB), GIB);
     }
 
     #[test]
