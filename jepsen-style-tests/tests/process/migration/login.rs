@@ -54,6 +54,7 @@ async fn login_is_in_no_backup_and_survives_a_change_of_leader() {
     target.kill9(damaged);
     std::fs::remove_file(target.data_dir(damaged).join(FILE)).unwrap();
     [leader, damaged].into_iter().for_each(|node| target.spawn(node));
+    target.wait_caught_up(leader).await;
     wait_files(&target, true).await;
     for words in ["migrate cutover --yes", "backup now", "migrate finish"] {
         as_root(&target, words);

@@ -152,7 +152,9 @@ impl Migrator {
     }
 
     async fn store_login(&self, kept: KeptLogin) -> Result<(), RequestError> {
-        let ((id, stored), in_use) = (unused(kept), self.login_id());
+        let ((id, mut stored), in_use) = (unused(kept), self.login_id());
+        // Otherwise it would outlast a migration that ends before the next poll.
+        stored.unused_since.take_if(|_| id == in_use);
         let store = |logins: &mut Logins| {
             let others = logins.iter().filter(|(id, _)| **id != in_use);
             let oldest = others.min_by_key(|(_, stored)| stored.unused_since).map(|(id, _)| *id);
