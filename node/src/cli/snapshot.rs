@@ -41,7 +41,7 @@ pub fn command() -> Command {
         Arg::new("write-out")
             .long("write-out")
             .short('w')
-            .value_parser(["simple", "json", "table", "fields"])
+            .value_parser(["simple", "json", "table", "fields", "last-entry"])
             .default_value("simple")
             .help("Output format"),
     );
@@ -149,13 +149,14 @@ fn run_status(matches: &ArgMatches, keys: &[Key]) -> u8 {
 }
 
 fn format_summary(summary: Summary, form: &str) -> String {
-    let Summary { hash, revision, entries, bytes } = summary;
+    let Summary { term, index, hash, revision, entries, bytes } = summary;
     let size = ByteSize(bytes).to_string();
     match form {
         "json" => {
             format!("{{\"hash\":{hash},\"revision\":{revision},\"totalKey\":{entries},\"totalSize\":{bytes}}}")
         }
         "fields" => format!("\"Hash\" : {hash}\n\"Revision\" : {revision}\n\"Keys\" : {entries}\n\"Size\" : {bytes}"),
+        "last-entry" => format!("term {term}, index {index}"),
         "table" => table(&[
             ("HASH", format!("{hash:x}")),
             ("REVISION", revision.to_string()),

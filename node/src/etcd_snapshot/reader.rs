@@ -78,6 +78,9 @@ pub struct SnapshotEvent {
 /// As in `etcdutl snapshot status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Summary {
+    /// Of the last log entry in the file; 0 if it does not record them.
+    pub term: u64,
+    pub index: u64,
     /// CRC-32C of all bucket names, keys and values.
     pub hash: u32,
     pub revision: Revision,
@@ -247,7 +250,8 @@ impl SnapshotReader {
     }
 
     pub fn summary(&self) -> Result<Summary, SnapshotError> {
-        let mut summary = Summary { hash: 0, revision: Revision(0), entries: 0, bytes: self.bolt.bytes() };
+        let mut summary =
+            Summary { term: 0, index: 0, hash: 0, revision: Revision(0), entries: 0, bytes: self.bolt.bytes() };
         let mut crc = Crc32c::new();
         for (name, top) in &self.buckets {
             crc.add(name);
@@ -255,6 +259,11 @@ impl SnapshotReader {
                 crc.add(key);
                 crc.add(value);
                 summary.entries += 1;
+                match (&name[..], key) {
+                    (b"meta", b"term") => summary.term = decode_counter(value).unwrap_or(0),
+                    (b"meta", b"consistent_index") => summary.index = decode_counter(value).unwrap_or(0),
+                    _ => {}
+                }
                 if let Some((rev, _)) = decode_revision(key).filter(|_| name == b"key") {
                     summary.revision = summary.revision.max(rev.main);
                 }

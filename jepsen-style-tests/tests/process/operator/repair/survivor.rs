@@ -68,7 +68,8 @@ async fn snapshot_without_a_quorum_has_the_entries_that_are_not_known_to_be_comm
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     let leader = cluster.wait_leader(None).await;
     let client = cluster.client_of(leader, Duration::from_secs(2));
-    let revision = client.put("applied", "x").await.unwrap().header.unwrap().revision;
+    let header = client.put("applied", "x").await.unwrap().header.unwrap();
+    let (revision, term) = (header.revision, header.raft_term);
     (0..cluster.len()).filter(|node| *node != leader).for_each(|node| cluster.pause(node));
     client.put("only in the log", "x").await.unwrap_err();
 
@@ -77,5 +78,9 @@ async fn snapshot_without_a_quorum_has_the_entries_that_are_not_known_to_be_comm
     expect(&run_words(&holdfastctl_bin(), &save), 0, &[]);
     let status = run_words(&holdfast_bin(), &format!("snapshot status {file} -w json"));
     expect(&status, 0, &[&format!("\"revision\":{},", revision + 1)]);
+    // Of several survivors' files, the runbook chooses by these.
+    let status = client.status(&cluster.endpoint(leader)).await.unwrap();
+    let last_entry = format!("term {term}, index {}\n", status.raft_applied_index + 1);
+    assert_eq!(run_words(&holdfast_bin(), &format!("snapshot status {file} -w last-entry")).out(), last_entry);
     assert!(client.get("only in the log").serializable().await.unwrap().kvs.is_empty());
 }

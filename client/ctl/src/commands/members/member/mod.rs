@@ -17,7 +17,7 @@ use crate::session::names::{Prefer, members_named};
 pub(crate) enum MemberCommand {
     /// Lists the members
     List,
-    /// Announces a member. One with --join needs this only after it was decommissioned or removed
+    /// Announces a member. One with --join needs this only with authentication on, or after it was removed
     Add {
         name: String,
         /// Peer URLs, separated by commas
