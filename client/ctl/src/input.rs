@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Read as _, Write};
 use std::os::fd::AsFd as _;
 use std::process::{Command, Stdio};
 
-use crate::failure::warn;
+use crate::failure::{Failure, warn};
 
 /// Reads one line of standard input, without its line break. At a terminal, shows a prompt first and turns the echo
 /// off.
@@ -17,6 +17,16 @@ pub(crate) fn password(question: &str) -> io::Result<String> {
     let _quiet = EchoDisabled::begin();
     // The line break was not echoed either.
     read_line().inspect(|_| warn(""))
+}
+
+/// For a new password. Editors add these to a file, and no one could type them later.
+pub(crate) fn reject_file_marks(password: &str) -> Result<(), Failure> {
+    if password.starts_with('\u{feff}') || password.ends_with('\r') {
+        return Err(Failure::args(
+            "the password has a byte order mark or a carriage return; save its file as UTF-8 without BOM, with LF",
+        ));
+    }
+    Ok(())
 }
 
 /// Without a buffer, because the rest of the input may belong to the command of `lock`.

@@ -169,10 +169,10 @@ async fn showing<T>(progress: &Progress, work: impl Future<Output = T>) -> Resul
     }
 }
 
-/// Reads `archive` unless the revisions are kept. As in etcd, `--bump-revision 0` keeps them too.
+/// Reads `archive` unless the revisions are kept.
 async fn revisions(matches: &ArgMatches, archive: Option<&ArchiveStore>) -> NewRevisions {
     let bump = matches.get_one::<u64>("bump-revision").copied();
-    if matches.get_flag("keep-revisions") || (bump == Some(0) && !matches.get_flag("mark-compacted")) {
+    if matches.get_flag("keep-revisions") {
         return NewRevisions::Kept;
     }
     let (revisions, warning) = NewRevisions::jump(bump.unwrap_or(0), archive).await;

@@ -140,10 +140,9 @@ async fn resolve_initial_member(
     (router, acknowledged): (&SwappableRouter, &Arc<Acknowledged>),
     status: &StartupStatus,
 ) -> Result<Option<ResolvedIdentity>, StartError> {
-    let predecessors = Predecessors::at_first_start(settings, io).await?;
-    let obstacle = match &predecessors {
-        Some(old) => old.check_stopped(dialer, &settings.confirmed_new_cluster).await.err().map(StartError::from),
-        None => earlier_data::check(settings, io).await?.map(StartError::from),
+    let (predecessors, obstacle) = match Predecessors::at_first_start(settings, io, dialer).await? {
+        Some((old, obstacle)) => (Some(old), obstacle.map(StartError::from)),
+        None => (None, earlier_data::check(settings, io).await?.map(StartError::from)),
     };
     let identity = bootstrap::initial_member_identity(settings);
     // Zero means none.

@@ -281,7 +281,10 @@ impl Replicator {
         let issued = Revision(revision.0.max(progress.source_revision).max(row.last_jump()));
         let revision_max = issued.0.saturating_add(JUMP_REVISIONS_MAX);
         if force.revision > revision_max {
-            return reject(format!("revision {} is too high; give --revision {revision_max} or less", force.revision));
+            return reject(format!(
+                "revision {} is too high; give the last one that the old primary has issued, or leave --revision out",
+                force.revision
+            ));
         }
         let jump = RevisionJump { issued, at_least: Revision(force.revision) }.target(unix_ms);
         let advise = |behind: state::ClockBehind| {

@@ -9,7 +9,7 @@
 //! A response implements [`Simple`], [`ToJson`] and [`Tabular`], in the module of the command that prints it. Only
 //! what several commands print is here. Scripts parse the simple and JSON formats, so they must stay stable.
 //!
-//! Names, reasons and other stored text come from other users. Tables, [`lines`] and [`line`] therefore escape what a
+//! Names, reasons and other stored text come from other users. Tables, [`lines`] and [`line()`] therefore escape what a
 //! terminal would interpret. Only the keys and values of etcdctl's simple format are written as they are.
 
 pub(crate) mod age;

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, lchown, symlink};
 
-use holdfast_jepsen::testbed::process::{ProcessClusterSpec, holdfast_bin, holdfastctl_bin, skip};
+use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, holdfast_bin, holdfastctl_bin, skip};
 
 use super::fixture::{Store, ctl, empty_members, expect, run_words, started};
 
@@ -37,6 +37,32 @@ async fn restore_before_a_change_of_users_needs_a_choice() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restore_that_knows_no_archive_has_its_users_checked_at_the_first_start() {
+    let store = Store::directory();
+    let mut old = started(&store.spec(1)).await;
+    let file = store.folder.path().join("backup.db").display().to_string();
+    expect(&ctl(&old, &format!("snapshot save {file}")), 0, &[]);
+    for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        expect(&ctl(&old, words), 0, &[]);
+    }
+    old.terminate(0).await;
+
+    let mut new = ProcessCluster::prepare(&store.spec(1));
+    let (name, url, dir) = (new.name(0), new.peer_url(0), new.data_dir(0).display());
+    let words = format!("snapshot restore {file} --name {name} --initial-advertise-peer-urls {url} --data-dir {dir}");
+    let restore = |flags: &str| run_words(&holdfast_bin(), &format!("{words}{flags}"));
+    expect(&restore(" --users newest"), 1, &["newest users unknown"]);
+    expect(&restore(" --bump-revision 0"), 0, &["the revision jumps"]);
+    new.spawn(0);
+    new.wait_for_log(0, "authentication is off in the backup").await;
+    new.kill9(0);
+    new.wipe(0);
+    expect(&restore(" --users restored"), 0, &[]);
+    new.spawn(0);
+    new.wait_formed().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn backup_of_a_secondary_makes_a_primary_only_on_request() {
     let (east, west) = (Store::directory(), Store::directory());
     let mut primary = started(&east.spec(1)).await;
@@ -62,12 +88,22 @@ async fn backup_of_a_secondary_makes_a_primary_only_on_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_begins_with_authentication() {
-    let cluster = empty_members(&ProcessClusterSpec::holdfast(3));
+    let cluster = empty_members(&ProcessClusterSpec::holdfast(3).flag("--audit-log-path", "stderr"));
     expect(&ctl(&cluster, "init --enable-auth"), 128, &["needs --user root"]);
     expect(&ctl(&cluster, "--user root:secret init --enable-auth --timeout=60s"), 0, &["created"]);
     expect(&ctl(&cluster, "--user root:secret wait --ready --timeout=60s"), 0, &[]);
     expect(&ctl(&cluster, "put key value"), 1, &["user name is empty"]);
     expect(&ctl(&cluster, "--user root:secret put key value"), 0, &[]);
+    expect(&ctl(&cluster, "--user root:secret init --enable-auth"), 0, &["exists already"]);
+    expect(&ctl(&cluster, "--user root:secret user add ann:\u{feff}x"), 128, &["byte order mark"]);
+    expect(&ctl(&cluster, "--user root:secret auth disable"), 0, &[]);
+    expect(&ctl(&cluster, "--user root:secret init --enable-auth"), 1, &["authentication off", "auth enable"]);
+    let log = cluster.log_text(0);
+    let line = log.lines().find(|line| line.contains("Bootstrap/Init")).expect("a line of the audit log");
+    assert!(line.contains("created, with --enable-auth, empty") && line.contains(r#""remote":"127."#), "{line}");
+    assert!(!line.contains("secret"), "{line}");
+    let id = cluster.client().status(&cluster.endpoint(0)).await.unwrap().header.unwrap().member_id;
+    assert!(line.contains(&format!("{id:x}")), "{line}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -91,7 +91,8 @@ async fn restore_to_a_revision_has_no_later_user() {
 
     let mut new = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(1));
     let flags = format!("--members {}={} --data-dir {}", new.name(0), new.peer_url(0), new.folder().display());
-    expect(&store.restore(&format!("--to revision {revision} {flags}")), 0, &[]);
+    expect(&store.restore(&format!("--to revision {revision} {flags}")), 1, &["intruder", "--users"]);
+    expect(&store.restore(&format!("--to revision {revision} --users restored {flags}")), 0, &[]);
     new.spawn(0);
     new.wait_formed().await;
     assert_eq!(ctl(&new, "user list").out(), "before\n");

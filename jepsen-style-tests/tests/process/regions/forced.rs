@@ -191,6 +191,6 @@ async fn secondary_reports_that_its_primary_was_restored() {
     east.wipe();
     expect(&east.ctl(&format!("init --timeout=60s --restore-from {} --to latest", east.store.location.url)), 0, &[]);
     archived(&east.cluster).await;
-    west.wait_ctl("replication status", 10, "the primary was restored").await;
-    expect(&west.ctl("replication promote --force"), 1, &["neither followed nor stopped"]);
+    west.wait_ctl("replication status", 10, "the primary was replaced by east").await;
+    expect(&west.ctl("replication promote --force"), 1, &["replaced by the restored cluster east", "--new-primary"]);
 }

@@ -22,7 +22,8 @@ use super::{CONFIRM_ALWAYS, confirmation_code, confirms, query_urls};
 use crate::archive::{Archive, ArchiveError, LOG_END_INTERVAL, RelatedTimeline};
 use crate::net::Dialer;
 use crate::node::StartError;
-use crate::node::first_state::{NewCluster, marker};
+use crate::node::first_state::marker::{self, RestoreOrigin};
+use crate::node::first_state::{FirstStateError, NewCluster};
 use crate::node::io::Io;
 use crate::node::open::spawn_disk_work;
 use crate::node::settings::Settings;
@@ -49,6 +50,8 @@ pub enum PredecessorError {
     Unreadable { reason: String, code: String },
     #[error("old cluster not stopped: {0}; repair the archive, or give the new members another --archive-url")]
     Archive(#[from] ArchiveError),
+    #[error("restore rejected: {0}; empty the data directories, and repeat the restore with that and --config-file")]
+    Restore(FirstStateError),
 }
 
 pub struct Predecessors {
@@ -94,13 +97,24 @@ impl Predecessors {
 
     /// For a directory that was restored without `init`, and so without the member's settings. Call it before the other
     /// members are queried, because the new cluster soon has a timeline too.
-    pub async fn at_first_start(settings: &Settings, io: &Io) -> Result<Option<Self>, StartError> {
+    /// Also returns why the cluster must not start, if there is a reason.
+    pub async fn at_first_start(
+        settings: &Settings,
+        io: &Io,
+        dialer: &Dialer,
+    ) -> Result<Option<(Self, Option<PredecessorError>)>, StartError> {
         let (disk, path) = (Arc::clone(&io.disk), settings.data_dir.clone());
         let read = move || marker::read_origin(&*disk, &path).map_err(|source| StartError::Directory { path, source });
-        let Some(origin) = spawn_disk_work(read).await? else { return Ok(None) };
+        let Some(RestoreOrigin { backup, checks }) = spawn_disk_work(read).await? else { return Ok(None) };
         let cluster =
             NewCluster { members: settings.initial_cluster.clone(), awaited: Vec::new(), token: String::new() };
-        Ok(Some(Self::find(settings, io, &origin, &cluster).await))
+        let old = Self::find(settings, io, &backup, &cluster).await;
+        let mut obstacle = old.check_stopped(dialer, &settings.confirmed_new_cluster).await.err();
+        // Without timelines, the archive has nothing to compare, or the operator has confirmed that it is unreadable.
+        if let Some(checks) = checks.filter(|_| obstacle.is_none() && !old.timelines.is_empty()) {
+            obstacle = Box::pin(checks.run(&backup, settings, io)).await.err().map(PredecessorError::Restore);
+        }
+        Ok(Some((old, obstacle)))
     }
 
     pub fn history_ids(&self) -> Vec<u64> {

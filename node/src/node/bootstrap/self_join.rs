@@ -179,11 +179,15 @@ impl<'a> Attempts<'a> {
             let urls = former().map(|former| former.peer_urls.clone()).unwrap_or_default();
             return Err(BootstrapError::NameInUse { name: name.clone(), urls }.into());
         }
-        let add = format!("`holdfastctl member add {name} --peer-urls {}`", self.joiner.peer_urls.join(","));
+        let command =
+            |verb| format!("`holdfastctl member {verb} {name} --peer-urls {}`", self.joiner.peer_urls.join(","));
+        let add = command("add");
         if rejection == NOT_PROVEN {
+            // `member add` would count a second member of this name, and one that is down.
+            let command = if has_moved { command("update") } else { add };
             return Ok(Err(format!(
                 "authentication is on, and the leader does not find {name} at a peer URL that is recorded for it; run \
-                 {add}, and check that the leader reaches that URL"
+                 {command}, and check that the leader reaches that URL"
             )));
         }
         Ok(Err(match change_error_from_name(&rejection) {

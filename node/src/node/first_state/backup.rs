@@ -1,20 +1,17 @@
 //! A snapshot or an archive as the source of a first state.
-//!
-//! A backup is older than its cluster's last state. So a restore also reads the newest state that the archive has: it
-//! must not make a second primary, nor bring back deleted users and old passwords, unless the operator chooses that.
 
 use std::sync::Arc;
 
 use holdfast_base::codec::hex;
 use holdfast_base::types::{FeatureLevel, Revision};
-use holdfast_proto::log::migration_change::Users;
 use holdfast_proto::peer::{BackupOrigin, RestoredUsers};
 use holdfast_proto::v1::RestoreTarget;
 use holdfast_store::state;
 use holdfast_store::storage::Engine;
 
+use super::newest::{DeferredChecks, Newest, StateFacts, check_role};
 use super::{FirstStateError, FirstStateSummary, Loaded, NewRevisions, Role, blocking, create_engine, users};
-use crate::archive::{Archive, ArchiveError, ArchiveStore, Progress, RelatedTimeline, Restored, Stop, Workspace};
+use crate::archive::{Archive, ArchiveStore, Progress, Restored, Stop, Workspace};
 use crate::etcd_snapshot::{ImportSummary, SnapshotReader, import};
 
 pub struct Backup {
@@ -36,12 +33,6 @@ pub struct Restore {
     pub users: RestoredUsers,
     /// Accepts a backup that is not from a primary.
     pub is_new_primary: bool,
-}
-
-/// What a restore compares between the backup and the newest state.
-struct StateFacts {
-    users: Users,
-    other_role: String,
 }
 
 impl Backup {
@@ -66,34 +57,6 @@ impl Backup {
 
     pub fn store(&self) -> Option<&ArchiveStore> {
         self.store.as_ref()
-    }
-
-    /// Of the backup's line of restores, the timeline that was written last.
-    async fn newest_timeline(&self) -> Result<Option<RelatedTimeline>, ArchiveError> {
-        let Some(store) = &self.store else { return Ok(None) };
-        let mut related = Archive::related(store, &self.origin).await?;
-        related.retain(|timeline| timeline.base_unix_ms.is_some());
-        Ok(related.into_iter().max_by_key(RelatedTimeline::last_upload_unix_ms))
-    }
-
-    /// `None` if that timeline has nothing newer than the backup.
-    async fn newest_state(
-        &self,
-        last: &RelatedTimeline,
-        workspace: &Workspace,
-        progress: &Progress,
-    ) -> Result<Option<StateFacts>, ArchiveError> {
-        let is_own = last.history_id == self.origin.history_id;
-        if is_own && self.origin.index == u64::MAX {
-            return Ok(None);
-        }
-        let catalog = last.archive.catalog().await?;
-        if is_own && catalog.last_index() <= self.origin.index {
-            return Ok(None);
-        }
-        let restored = last.archive.restore(&catalog, RestoreTarget::LATEST, workspace, progress).await?;
-        let newest = StateFacts::read(&*restored.engine)?;
-        workspace.clear(Some(restored)).await.map(|()| Some(newest))
     }
 
     async fn load(
@@ -124,13 +87,6 @@ impl Backup {
     }
 }
 
-impl StateFacts {
-    fn read(engine: &dyn Engine) -> Result<Self, ArchiveError> {
-        let view = engine.view();
-        Ok(Self { users: state::all_users(&*view)?, other_role: state::origin(&*view)?.other_role })
-    }
-}
-
 impl Loaded {
     pub(super) fn from_archive(restored: Restored, fingerprint: String, role: Role) -> Self {
         let point = restored.point();
@@ -148,30 +104,21 @@ impl Restore {
         workspace: &Workspace,
         progress: &Progress,
     ) -> Result<Loaded, FirstStateError> {
-        self.check_role("was", &self.backup.origin.other_role)?;
-        let newest = match self.backup.newest_timeline().await {
-            Ok(Some(last)) => {
-                // A lost primary has not learned of the promotion, so only its archive has it.
-                if let Ok(Some(primary)) = last.archive.other_primary().await {
-                    self.check_role("was last", &format!("a secondary of {primary}, or superseded by it"))?;
-                }
-                self.backup.newest_state(&last, workspace, progress).await
-            }
-            other => other.map(|_| None),
+        let Backup { origin, store, .. } = &self.backup;
+        check_role(self.is_new_primary, "was", &origin.other_role)?;
+        let newest = match store {
+            Some(store) => Newest::read(store, origin, self.is_new_primary, workspace, progress).await?,
+            None => Newest::Unknown,
         };
-        if let Ok(Some(newest)) = &newest {
-            self.check_role("was last", &newest.other_role)?;
+        if self.users == RestoredUsers::Newest && matches!(newest, Newest::Unknown) {
+            return Err(FirstStateError::NewestUnknown);
         }
-        workspace.clear(None).await?;
         let mut loaded = self.backup.load(level, workspace, progress).await?;
         let restored = StateFacts::read(&*loaded.engine)?;
-        self.check_role("was", &restored.other_role)?;
+        check_role(self.is_new_primary, "was", &restored.other_role)?;
         loaded.fingerprint += &self.revisions.token_suffix();
-        if self.users == RestoredUsers::OfBackup {
-            return Ok(loaded);
-        }
-        if let Some(StateFacts { users: newest, .. }) = newest.map_err(FirstStateError::NewestUnreadable)?
-            && let Some(differences) = users::differences(&restored.users, &newest)
+        if self.users != RestoredUsers::OfBackup
+            && let Some((newest, differences)) = newest.other_users(&restored.users)?
         {
             if self.users == RestoredUsers::Unspecified {
                 return Err(FirstStateError::UsersDiffer { differences });
@@ -182,11 +129,13 @@ impl Restore {
         Ok(loaded)
     }
 
-    fn check_role(&self, when: &str, other_role: &str) -> Result<(), FirstStateError> {
-        if other_role.is_empty() || self.is_new_primary {
-            return Ok(());
+    /// `None` if this restore has had an archive for its checks.
+    pub(super) fn deferred_checks(&self, engine: &dyn Engine) -> Result<Option<DeferredChecks>, FirstStateError> {
+        if self.backup.store.is_some() {
+            return Ok(None);
         }
-        Err(FirstStateError::NotFromPrimary { role: format!("{when} {}", other_role.escape_debug()) })
+        let users = (self.users != RestoredUsers::OfBackup).then_some(StateFacts::read(engine)?.users);
+        Ok(Some(DeferredChecks { users, is_new_primary: self.is_new_primary }))
     }
 
     /// Records in the new cluster's state that it was restored at this revision.

@@ -33,6 +33,11 @@ pub enum FirstStateError {
     UsersDiffer { differences: String },
     #[error("newest users unknown: {0}; add --users restored to take those of the backup")]
     NewestUnreadable(ArchiveError),
+    #[error(
+        "newest users unknown: no archive has this backup's cluster; give the members its --archive-url, which \
+         `snapshot restore` takes from --config-file, or add --users restored to take those of the backup"
+    )]
+    NewestUnknown,
     #[error("no member to restore")]
     NoMembers,
     #[error("{0}")]

@@ -15,8 +15,8 @@
 //! token is the operator's, with the digest of the snapshot appended. So the IDs depend on the restored state, and
 //! members restored from different files, or not restored at all, do not form a cluster.
 //!
-//! After a restore, `ORIGIN` beside it has a `holdfast.peer.v1.BackupOrigin` and a crc32. With it, the first start
-//! finds the cluster that it replaces. `init` has done that already, and leaves the file out.
+//! After a restore, `ORIGIN` beside it has an encoded [`RestoreOrigin`] and a crc32. With it, the first start finds
+//! the cluster that it replaces. `init` has done that already, and leaves the file out.
 //!
 //! The state in the directory is at [`BOOTSTRAP_LOG_ID`], where every cluster begins. The log begins after it, so
 //! members that join later receive the state as a snapshot.
@@ -32,6 +32,7 @@ use holdfast_proto::peer::BackupOrigin;
 use prost::Message as _;
 
 use super::data_dir::create_synced;
+use super::newest::DeferredChecks;
 use crate::node::StartError;
 use crate::node::data_dir::identity::NodeIdentity;
 use crate::node::settings::{ClusterState, Settings};
@@ -94,6 +95,14 @@ impl RestoreMarker {
     }
 }
 
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RestoreOrigin {
+    #[prost(message, required, tag = "1")]
+    pub backup: BackupOrigin,
+    #[prost(message, optional, tag = "2")]
+    pub checks: Option<DeferredChecks>,
+}
+
 fn unreadable(path: &Path) -> io::Error {
     let what = format!("restore record unreadable: {}; corrupt, or written by a newer version", path.display());
     io::Error::new(io::ErrorKind::InvalidData, what)
@@ -103,7 +112,7 @@ pub(super) fn write(
     disk: &dyn Disk,
     data_dir: &Path,
     marker: &RestoreMarker,
-    origin: Option<&BackupOrigin>,
+    origin: Option<&RestoreOrigin>,
 ) -> io::Result<()> {
     if let Some(origin) = origin {
         let mut bytes = origin.encode_to_vec();
@@ -114,10 +123,10 @@ pub(super) fn write(
 }
 
 /// The cluster from whose backup the directory was restored, unless `init` has restored it.
-pub fn read_origin(disk: &dyn Disk, data_dir: &Path) -> io::Result<Option<BackupOrigin>> {
+pub fn read_origin(disk: &dyn Disk, data_dir: &Path) -> io::Result<Option<RestoreOrigin>> {
     let path = data_dir.join(ORIGIN_FILE);
     let Some(bytes) = read_file_if_exists(disk, &path, FILE_BYTES_MAX)? else { return Ok(None) };
-    let origin = strip_checksum(&bytes).and_then(|encoded| BackupOrigin::decode(encoded).ok());
+    let origin = strip_checksum(&bytes).and_then(|encoded| RestoreOrigin::decode(encoded).ok());
     origin.map(Some).ok_or_else(|| unreadable(&path))
 }
 

@@ -18,6 +18,7 @@ mod data_dir;
 mod error;
 pub(super) mod marker;
 mod new_cluster;
+mod newest;
 mod revisions;
 mod secondary;
 mod users;
@@ -37,8 +38,9 @@ pub use self::backup::{Backup, Restore};
 use self::data_dir::NewDataDir;
 pub use self::data_dir::is_unfinished;
 pub use self::error::FirstStateError;
-use self::marker::BOOTSTRAP_LOG_ID;
+use self::marker::{BOOTSTRAP_LOG_ID, RestoreOrigin};
 pub use self::new_cluster::NewCluster;
+use self::newest::DeferredChecks;
 pub use self::revisions::NewRevisions;
 pub use self::secondary::Primary;
 use crate::archive::{ArchiveError, Progress, Workspace};
@@ -115,9 +117,13 @@ impl FirstState {
         let (io, progress) = (io.clone(), progress.clone());
         blocking(move || {
             progress.begin("writing the state", 0);
+            let checks = match &state.source {
+                Source::Backup(restore) => restore.deferred_checks(&*loaded.engine)?,
+                Source::Empty | Source::Primary(_) => None,
+            };
             let cluster = state.cluster.with_source(&format!("{}+level{}", loaded.fingerprint, state.feature_level));
             let summary = state.begin(loaded, &cluster)?;
-            state.install(&io, &cluster, &progress)?;
+            state.install(&io, &cluster, checks, &progress)?;
             dirs.iter_mut().try_for_each(NewDataDir::complete).map(|()| (cluster.id(), summary))
         })
         .await
@@ -190,7 +196,14 @@ impl FirstState {
         Ok(ids)
     }
 
-    fn install(&self, io: &Io, cluster: &NewCluster, progress: &Progress) -> Result<(), FirstStateError> {
+    fn install(
+        &self,
+        io: &Io,
+        cluster: &NewCluster,
+        checks: Option<DeferredChecks>,
+        progress: &Progress,
+    ) -> Result<(), FirstStateError> {
+        let origin = self.origin().map(|origin| RestoreOrigin { backup: origin.clone(), checks });
         let source = self.data_dirs[0].1.join(WORKSPACE);
         // The first one last, because installing moves the source.
         for (name, dir) in self.data_dirs.iter().rev() {
@@ -200,7 +213,7 @@ impl FirstState {
                 data_dir::copy_dir(&*io.disk, &source, &state, progress).map_err(FirstStateError::at(&state))?;
             }
             Store::open(io.engines.clone(), io.disk.clone(), dir, self.feature_level)?.install(&state)?;
-            marker::write(&*io.disk, dir, &cluster.marker_for(name), self.origin())
+            marker::write(&*io.disk, dir, &cluster.marker_for(name), origin.as_ref())
                 .map_err(FirstStateError::at(dir))?;
         }
         Ok(())

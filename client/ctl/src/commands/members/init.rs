@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use super::wait::{Goal, wait_until};
 use crate::failure::{Failure, warn};
+use crate::input;
 use crate::output::{ByteStyle, Object, Simple, Tabular, go, to_json};
 use crate::session::Session;
 
@@ -99,7 +100,9 @@ impl InitArgs {
     pub(super) fn root_password<'s>(&self, session: &'s Session) -> Result<Option<&'s str>, Failure> {
         match &session.options.login {
             _ if !self.enable_auth => Ok(None),
-            Some(login) if login.user == ROOT && !login.password.is_empty() => Ok(Some(&login.password)),
+            Some(login) if login.user == ROOT && !login.password.is_empty() => {
+                input::reject_file_marks(&login.password).map(|()| Some(login.password.as_str()))
+            }
             _ => Err(Failure::args("--enable-auth needs --user root, with a password that is not empty")),
         }
     }
@@ -166,6 +169,16 @@ pub(crate) struct Initialized {
 pub(crate) async fn init(session: &Session, args: &InitArgs) -> Result<(), Failure> {
     session.printer.reject_table()?;
     let initialized = initialize(session, args).await?;
+    if args.enable_auth
+        && !initialized.is_new
+        && !session.client.with_timeout(args.timeout).auth_status().await?.enabled
+    {
+        return Err(Failure::error(format!(
+            "cluster {:x} exists already, and has authentication off; add root and run `holdfastctl auth enable`, see \
+             docs/operate/users.md",
+            initialized.cluster_id
+        )));
+    }
     session.printer.show(&initialized)?;
     // A restored cluster may need a login, and its members a long time to copy the state.
     let ready = async {

@@ -56,6 +56,8 @@ async fn only_members_and_announced_ones_pass_the_peer_port() {
     for node in [added, impostor] {
         cluster.wait_for_log(node, NOT_RECORDED).await;
     }
+    cluster.wait_for_log(added, "member add n4").await;
+    cluster.wait_for_log(impostor, &format!("member update {}", cluster.name(lost))).await;
     cluster.kill9(impostor);
     cluster.forget_machines(impostor);
 

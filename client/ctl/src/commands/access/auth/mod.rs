@@ -108,7 +108,7 @@ pub(crate) async fn user(session: &Session, command: UserCommand) -> Result<(), 
         }
         UserCommand::Add { user, no_password: false } => {
             let (name, password) = match user.split_once(':') {
-                Some((name, password)) => (name.to_owned(), reject_empty(password.to_owned())?),
+                Some((name, password)) => (name.to_owned(), check_new_password(password.to_owned())?),
                 None => (user.clone(), new_password(&user)?),
             };
             let answer = client.user_add(&name, Some(&password)).await?;
@@ -190,13 +190,14 @@ fn print_lines(session: &Session, lines: &[String], answer: &impl ToJson) -> Res
 
 fn new_password(user: &str) -> Result<String, Failure> {
     let password = input::password(&format!("Password of {user}: "));
-    reject_empty(password.map_err(|error| Failure::file("cannot read the password", &error))?)
+    check_new_password(password.map_err(|error| Failure::file("cannot read the password", &error))?)
 }
 
-fn reject_empty(password: String) -> Result<String, Failure> {
+fn check_new_password(password: String) -> Result<String, Failure> {
     if password.is_empty() {
         return Err(Failure::args("empty password; give one, or add a user with --no-password for a certificate"));
     }
+    input::reject_file_marks(&password)?;
     Ok(password)
 }
 
