@@ -103,14 +103,16 @@ pub async fn compacted_at_next_revision(trace: Trace) {
         let revision = txn.header.expect("a header").revision;
         it.source.compact(revision).await.expect("a compaction");
         reconnect_until_copy(&it).await;
-        it.complete().await;
         let first_events = async |client: &Client| {
             let mut watch = client.watch(PREFIX).prefix().start_revision(revision).await.expect("a watch");
             let Some(Ok(Update::Events { mut events, .. })) = watch.next().await else { panic!("no events") };
             events.retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision == revision));
             events
         };
-        assert_eq!(first_events(&it.target).await, first_events(&it.source).await);
+        // After a split, the source rejects watches of the prefix.
+        let expected = first_events(&it.source).await;
+        it.complete().await;
+        assert_eq!(first_events(&it.target).await, expected);
     })
     .await;
 }
