@@ -218,10 +218,13 @@ impl Situation<'_> {
 
     /// Whether the voters whose disks wait less than half as long as the leader's are a quorum. A vote needs a sync, so
     /// with two slow disks of three, every election would time out, while a slow leader still commits. A voter that has
-    /// not answered counts as faster, because only its link to the leader may be down.
+    /// not answered counts as faster, because only its link to the leader may be down. One that is stalled now does
+    /// not, because its wait has not ended.
     fn has_faster_quorum(&self) -> bool {
         let all = self.voters.iter().chain([&self.leader]);
-        let slow: Vec<_> = all.filter(|voter| voter.disk_wait * 2 >= self.leader.disk_wait).map(|it| it.id).collect();
+        let is_slow =
+            |it: &&VoterStatus| it.conditions.has(Condition::DiskStalled) || it.disk_wait * 2 >= self.leader.disk_wait;
+        let slow: Vec<_> = all.filter(is_slow).map(|it| it.id).collect();
         let faster: Vec<_> = self.voter_sets.iter().flatten().copied().filter(|id| !slow.contains(id)).collect();
         is_quorum(&faster, &self.voter_sets)
     }

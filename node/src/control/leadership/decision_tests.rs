@@ -81,6 +81,7 @@ fn leader_transfers_only_to_a_member_that_would_do_better() {
         (&["stalled", "was-stalled", ""],                       stuck(DiskStall)),
         (&["stalled", "stalled", "", "close", "close"],         to(3, DiskStall)),
         (&["hung", "was-stalled", ""],                          to(3, DiskStall)),
+        (&["hung", "stalled", ""],                              stuck(DiskStall)),
         (&["stalled", "down", ""],                              to(3, DiskStall)),
         (&["stalled", "far", "paused"],                         stuck(DiskStall)),
         (&["witness", "close", "short"],                        to(3, Witness)),
