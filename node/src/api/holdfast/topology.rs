@@ -175,6 +175,7 @@ impl TopologyService {
             migration_phase: replication.migration_phase().into(),
             is_migration_stalled: context.migrator().is_stalled(),
             history_without_archive: self.history_without_archive(&call).await,
+            user: call.caller.name().to_owned(),
             has_read_quorum: found.has_read_quorum,
             alarms: alarms.into_iter().map(str::to_owned).collect(),
             preferred_leader_zones: context.member().placement().leader_zones.clone(),

@@ -13,7 +13,7 @@ pub(crate) const HELP: &str = "\
 SIZE is the keys that exist, with their values. HISTORY is replaced and deleted versions, which a compaction removes.
 SHARE is of both together. Sizes are before compression and without indexes, so they differ from those on disk.";
 
-const HEAD: [&str; 7] = ["SHARE", "SIZE", "HISTORY", "KEYS", "LAST WRITE", "BY", "NAME"];
+const HEAD: [&str; 7] = ["SHARE", "SIZE", "HISTORY", "KEYS", "LAST PUT", "BY", "NAME"];
 const NUMBER_COLUMNS: usize = 4;
 
 #[derive(Debug, Args)]
@@ -105,7 +105,8 @@ to_json!(
         .always("bytes", usage.bytes)
         .always("history_versions", usage.history_versions)
         .always("history_bytes", usage.history_bytes)
-        .message("last_author", usage.last_author.as_ref()),
+        .message("last_author", usage.last_author.as_ref())
+        .message("deletion_author", usage.deletion_author.as_ref()),
 
     UsageResponse: usage => Object::default()
         .message("header", usage.header.as_ref())
@@ -138,14 +139,14 @@ mod tests {
             ..UsageResponse::default()
         };
         let expected = "\
-SHARE   SIZE  HISTORY  KEYS  LAST WRITE  BY  NAME
-  89%  600 B    290 B     5  -           -   app/
-  11%  100 B     10 B     7  -           -   (7 more)
- 100%  700 B    300 B    12  -           -   (total)
+SHARE   SIZE  HISTORY  KEYS  LAST PUT  BY  NAME
+  89%  600 B    290 B     5  -         -   app/
+  11%  100 B     10 B     7  -         -   (7 more)
+ 100%  700 B    300 B    12  -         -   (total)
 
 Largest at any depth:
-SHARE   SIZE  HISTORY  KEYS  LAST WRITE  BY  NAME
-  50%  500 B      0 B     2  -           -   app/logs/
+SHARE   SIZE  HISTORY  KEYS  LAST PUT  BY  NAME
+  50%  500 B      0 B     2  -         -   app/logs/
 ";
         assert_eq!(text(&response), expected);
         response.largest = response.children.clone();
@@ -154,6 +155,6 @@ SHARE   SIZE  HISTORY  KEYS  LAST WRITE  BY  NAME
 
     #[test]
     fn empty_store_has_a_total() {
-        assert!(text(&UsageResponse::default()).ends_with("0%   0 B      0 B     0  -           -   (total)\n"));
+        assert!(text(&UsageResponse::default()).ends_with("0%   0 B      0 B     0  -         -   (total)\n"));
     }
 }

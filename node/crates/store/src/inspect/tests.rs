@@ -183,6 +183,17 @@ fn largest_are_the_longest_prefixes_with_a_tenth() {
     let names: Vec<_> = largest.iter().map(|it| (text(&it.name), it.is_prefix)).collect();
     assert_eq!(names, [("/r/events/".to_owned(), true), ("/r/pods/leader".to_owned(), false)]);
     assert_eq!(largest[0].last_author.as_ref().unwrap().user, "ann");
+    assert_eq!(largest[0].deletion_author, None, "keys are left");
+}
+
+#[test]
+fn usage_of_a_deleted_key_names_its_writer_and_its_deleter() {
+    let mut member = with_authors();
+    member.apply(by("ann", put("k", "v", 0)));
+    member.apply(by("bob", delete("k")));
+    let usage = usage(&*member.engine.view(), &KeySet::all(), &UsageRequest::default()).unwrap();
+    let key = &usage.children[0];
+    assert_eq!([&key.last_author, &key.deletion_author].map(|it| it.as_ref().unwrap().user.as_str()), ["ann", "bob"]);
 }
 
 #[test]

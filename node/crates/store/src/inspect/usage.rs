@@ -25,6 +25,7 @@ struct Sizes {
     bytes: u64,
     /// Not a deletion, because the user who frees space under NOSPACE must not be named as its cause.
     newest_put: Option<EventRevision>,
+    newest_deletion: Option<EventRevision>,
 }
 
 impl AddAssign for Sizes {
@@ -34,12 +35,16 @@ impl AddAssign for Sizes {
         self.versions += other.versions;
         self.bytes += other.bytes;
         self.newest_put = self.newest_put.max(other.newest_put);
+        self.newest_deletion = self.newest_deletion.max(other.newest_deletion);
     }
 }
 
 impl Sizes {
     fn to_wire(self, view: &dyn View, name: Bytes, is_prefix: bool) -> Result<KeyUsage, ReadError> {
-        let last_author = self.newest_put.map(|rev| versions::encoded_author(view, rev)).transpose()?;
+        let author_of = |event: Option<EventRevision>| -> Result<_, ReadError> {
+            let encoded = event.map(|rev| versions::encoded_author(view, rev)).transpose()?;
+            Ok(encoded.flatten().and_then(|encoded| author::decode(&encoded)))
+        };
         Ok(KeyUsage {
             name,
             is_prefix,
@@ -47,7 +52,8 @@ impl Sizes {
             bytes: self.live_bytes,
             history_versions: self.versions - self.keys,
             history_bytes: self.bytes - self.live_bytes,
-            last_author: last_author.flatten().and_then(|encoded| author::decode(&encoded)),
+            last_author: author_of(self.newest_put)?,
+            deletion_author: author_of(self.newest_deletion.filter(|_| self.keys == 0))?,
         })
     }
 }
@@ -101,8 +107,9 @@ pub fn usage(view: &dyn View, readable: &KeySet, request: &UsageRequest) -> Resu
             let bytes = key.len() as u64 + versions::value_bytes(view, &row)?;
             // The newest event of a key decides whether it exists.
             let newest_put = (row.kind == EventKind::Put).then_some(row.meta.mod_rev);
+            let newest_deletion = newest_put.is_none().then_some(row.meta.mod_rev);
             (sizes.keys, sizes.live_bytes) = if newest_put.is_some() { (1, bytes) } else { (0, 0) };
-            sizes += Sizes { versions: 1, bytes, newest_put, ..Sizes::default() };
+            sizes += Sizes { versions: 1, bytes, newest_put, newest_deletion, ..Sizes::default() };
             Ok(ControlFlow::Continue(()))
         })?;
     }
