@@ -84,7 +84,7 @@ impl Key {
         &self.0
     }
 
-    /// The keys of a key file, at least one: lines of 64 hexadecimal digits. The error quotes nothing from the file.
+    /// The keys of a key file, at least one: lines of 64 hexadecimal digits, and comments. Errors quote nothing.
     pub fn parse_file(content: &[u8]) -> Result<Vec<Self>, String> {
         const ADVICE: &str = "a key is 64 hexadecimal digits, as from `openssl rand -hex 32`";
         let parse = |line: &str| {
@@ -92,10 +92,10 @@ impl Key {
             let bytes: Vec<u8> = digits.chunks_exact(2).map(|pair| (pair[0] * 16 + pair[1]) as u8).collect();
             Self::from_bytes(&bytes).filter(|_| digits.len() == 2 * KEY_BYTES)
         };
-        let text = String::from_utf8_lossy(content);
-        let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+        let text = crate::text::decode(content)?;
+        let lines = (1..).zip(text.lines().map(|line| line.split('#').next().unwrap_or_default().trim()));
         let keys = lines
-            .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+            .filter(|(_, line)| !line.is_empty())
             .map(|(number, line)| parse(line).ok_or_else(|| format!("line {number} is not a key; {ADVICE}")));
         let keys: Vec<Self> = keys.collect::<Result<_, _>>()?;
         if keys.is_empty() { Err(format!("it has no key; {ADVICE}")) } else { Ok(keys) }
@@ -212,7 +212,7 @@ mod tests {
     #[test]
     fn key_files_have_whole_keys_and_errors_quote_nothing() {
         let digits = "0123456789abcdeF".repeat(4);
-        let keys = Key::parse_file(format!("# new\r\n {digits} \r\n\n{digits}").as_bytes()).unwrap();
+        let keys = Key::parse_file(format!("# new\r\n {digits} \r\n\n{digits} # old").as_bytes()).unwrap();
         assert_eq!((keys.len(), keys[0].bytes()[7]), (2, 0xef));
         for text in ["", "# none", &digits[1..], &format!("{digits}0"), &digits.replace('a', "g"), &"é".repeat(32)] {
             assert!(!Key::parse_file(text.as_bytes()).unwrap_err().contains("789"), "{text}");

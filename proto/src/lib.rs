@@ -30,6 +30,8 @@ mod member_role;
 pub mod metadata;
 mod migration;
 #[doc(hidden)]
+pub mod pem;
+#[doc(hidden)]
 pub mod pod;
 mod progress_line;
 mod replication;

@@ -6,9 +6,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_proto::pem;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
@@ -127,8 +127,7 @@ impl Tls {
             Some(ClientCert { certificate, key }) => {
                 let chain = certificates(certificate)?;
                 let key_file = key.display();
-                let key = PrivateKeyDer::from_pem_slice(&read(key)?)
-                    .map_err(|error| format!("no private key: {key_file}: {error}"))?;
+                let key = private_key(key)?;
                 let pair = key_pair(chain, key, &provider).map_err(|error| {
                     format!("certificate and key do not match: {}, {key_file}: {error}", certificate.display())
                 })?;
@@ -170,18 +169,22 @@ fn key_pair(
     Ok(CertifiedKey::new(chain, key))
 }
 
-fn read(file: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(file).map_err(|error| format!("TLS file unreadable: {}: {error}", file.display()))
+fn read_pem<T>(file: &Path, parse: fn(&[u8]) -> Result<T, String>) -> Result<T, String> {
+    let bytes = std::fs::read(file).map_err(|error| format!("TLS file unreadable: {}: {error}", file.display()))?;
+    parse(&bytes).map_err(|reason| format!("invalid PEM file: {}: {reason}", file.display()))
+}
+
+fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
+    PrivateKeyDer::try_from(read_pem(file, pem::private_key)?.into_contents())
+        .map_err(|reason| format!("invalid private key: {}: {reason}", file.display()))
 }
 
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let bytes = read(file)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    match found {
-        Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err(format!("no certificate: {}; expected PEM", file.display())),
-        Err(error) => Err(format!("not a PEM file: {}: {error}", file.display())),
+    let found = read_pem(file, pem::certificates)?;
+    if found.is_empty() {
+        return Err(format!("no certificate: {}; expected PEM", file.display()));
     }
+    Ok(found.into_iter().map(CertificateDer::from).collect())
 }
 
 #[cfg(test)]

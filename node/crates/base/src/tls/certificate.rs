@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_proto::pem;
 use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
@@ -13,10 +13,6 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 use super::TlsError;
 use super::files::Files;
 use crate::types::KeyPairFiles;
-
-const ENCRYPTED_KEY_LABEL: &[u8] = b"BEGIN ENCRYPTED PRIVATE KEY";
-/// An encrypted key in the traditional format.
-const ENCRYPTED_LEGACY_KEY_LABEL: &[u8] = b"Proc-Type: 4,ENCRYPTED";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expiry {
@@ -57,23 +53,22 @@ pub fn uri(der: &CertificateDer<'_>) -> String {
     uris.next().filter(|uri| uris.next().is_none() && is_plain(uri)).unwrap_or_default().to_owned()
 }
 
+fn invalid_pem(file: &Path) -> impl Fn(String) -> TlsError {
+    move |reason| TlsError::InvalidPem { file: file.to_owned(), reason }
+}
+
 fn chain(files: &Files, file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let not_pem = |reason: String| TlsError::NotPem { file: file.to_owned(), reason };
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(files.bytes(file)?).collect();
-    let chain = chain.map_err(|error| not_pem(error.to_string()))?;
-    if chain.is_empty() { Err(TlsError::NoCertificate { file: file.to_owned() }) } else { Ok(chain) }
+    let chain = pem::certificates(files.bytes(file)?).map_err(invalid_pem(file))?;
+    if chain.is_empty() {
+        return Err(TlsError::NoCertificate { file: file.to_owned() });
+    }
+    Ok(chain.into_iter().map(CertificateDer::from).collect())
 }
 
 fn key(files: &Files, file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let bytes = files.bytes(file)?;
-    let holds = |words: &[u8]| bytes.windows(words.len()).any(|window| window == words);
-    if holds(ENCRYPTED_KEY_LABEL) || holds(ENCRYPTED_LEGACY_KEY_LABEL) {
-        return Err(TlsError::EncryptedKey { file: file.to_owned() });
-    }
-    PrivateKeyDer::from_pem_slice(bytes).map_err(|error| match error {
-        rustls::pki_types::pem::Error::NoItemsFound => TlsError::NoKey { file: file.to_owned() },
-        error => TlsError::NotPem { file: file.to_owned(), reason: error.to_string() },
-    })
+    let key = pem::private_key(files.bytes(file)?).map_err(invalid_pem(file))?;
+    PrivateKeyDer::try_from(key.into_contents())
+        .map_err(|reason| TlsError::BadKey { file: file.to_owned(), reason: reason.to_owned() })
 }
 
 /// Fails if the key does not match or the certificate has expired.
@@ -129,13 +124,13 @@ pub fn authorities(files: &Files, file: &Path) -> Result<(Roots, Vec<Expiry>), T
 /// PEM or DER.
 pub fn revoked(files: &Files, file: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
     let bytes = files.bytes(file)?;
-    let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(bytes).collect();
-    match lists {
-        Ok(lists) if !lists.is_empty() => Ok(lists),
+    let blocks = pem::blocks(bytes).map_err(invalid_pem(file))?.into_iter().filter(|block| block.tag() == "X509 CRL");
+    let lists: Vec<_> = blocks.map(|block| CertificateRevocationListDer::from(block.into_contents())).collect();
+    match bytes.first() {
+        _ if !lists.is_empty() => Ok(lists),
         // DER starts with a sequence tag.
-        Ok(_) if bytes.first() == Some(&0x30) => Ok(vec![CertificateRevocationListDer::from(bytes.to_vec())]),
-        Ok(_) => Err(TlsError::NoCrl { file: file.to_owned() }),
-        Err(error) => Err(TlsError::NotPem { file: file.to_owned(), reason: error.to_string() }),
+        Some(0x30) => Ok(vec![CertificateRevocationListDer::from(bytes.to_vec())]),
+        _ => Err(TlsError::NoCrl { file: file.to_owned() }),
     }
 }
 

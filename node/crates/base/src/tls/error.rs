@@ -6,16 +6,12 @@ use std::path::PathBuf;
 pub enum TlsError {
     #[error("TLS file unreadable: {file}: {reason}; check the path and the permissions")]
     Unreadable { file: PathBuf, reason: String },
-    #[error("not a PEM file: {file}: {reason}")]
-    NotPem { file: PathBuf, reason: String },
+    #[error("invalid PEM file: {file}: {reason}")]
+    InvalidPem { file: PathBuf, reason: String },
     #[error("no certificate: {file}; expected PEM with `BEGIN CERTIFICATE`")]
     NoCertificate { file: PathBuf },
     #[error("invalid certificate: {file}: {reason}")]
     BadCertificate { file: PathBuf, reason: String },
-    #[error("no private key: {file}; expected PEM with `BEGIN PRIVATE KEY`, `RSA PRIVATE KEY` or `EC PRIVATE KEY`")]
-    NoKey { file: PathBuf },
-    #[error("private key encrypted: {file}; decrypt it first (openssl pkey -in ... -out ...)")]
-    EncryptedKey { file: PathBuf },
     #[error("invalid private key: {file}: {reason}")]
     BadKey { file: PathBuf, reason: String },
     #[error("certificate and key do not match: {certificate}, {key}")]

@@ -5,8 +5,7 @@ use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, EcdsaSigningAlgorithm,
     Ed25519KeyPair, KeyPair as _,
 };
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use holdfast_proto::pem::{self, Pem};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey};
 
 use super::jwt::JwtError;
@@ -27,15 +26,17 @@ const OCTETS: u8 = 0x04;
 
 pub(super) fn rsa(public: Option<&[u8]>, private: Option<&[u8]>, method: &str) -> Result<Keys, JwtError> {
     let unreadable = |what| move |error: jsonwebtoken::errors::Error| JwtError::key(what, method, &error);
-    let sign = private.map(EncodingKey::from_rsa_pem).transpose().map_err(unreadable("priv-key"))?;
+    let private = private.map(|file| private_key(file, method)).transpose()?;
+    let sign = private.as_ref().map(|key| EncodingKey::from_rsa_pem(key.to_string().as_bytes()));
+    let sign = sign.transpose().map_err(unreadable("priv-key"))?;
     let check = match (public, private) {
-        (Some(public), _) => DecodingKey::from_rsa_pem(public).map_err(unreadable("pub-key"))?,
+        (Some(public), _) => DecodingKey::from_rsa_pem(&public_key(public, method)?).map_err(unreadable("pub-key"))?,
         (None, Some(private)) => {
-            let pair = pem(private).and_then(|(label, der)| match label.as_str() {
-                "RSA PRIVATE KEY" => aws_lc_rs::rsa::KeyPair::from_der(&der).ok(),
-                _ => aws_lc_rs::rsa::KeyPair::from_pkcs8(&der).ok(),
-            });
-            let pair = pair.ok_or_else(|| JwtError::key("priv-key", method, &"no public half"))?;
+            let pair = match private.tag() {
+                "RSA PRIVATE KEY" => aws_lc_rs::rsa::KeyPair::from_der(private.contents()),
+                _ => aws_lc_rs::rsa::KeyPair::from_pkcs8(private.contents()),
+            };
+            let pair = pair.map_err(|error| JwtError::key("priv-key", method, &error))?;
             DecodingKey::from_rsa_der(pair.public_key().as_ref())
         }
         (None, None) => return Err(JwtError::Missing("no pub-key or priv-key: cannot check tokens")),
@@ -55,17 +56,16 @@ pub(super) fn elliptic(
     };
     let private = private
         .map(|private| {
-            let (label, der) = pem(private).ok_or_else(|| JwtError::key("priv-key", method, &"not a PEM file"))?;
-            let der = if label == "EC PRIVATE KEY" { pkcs8(curve, &der) } else { der };
+            let key = private_key(private, method)?;
+            let der = if key.tag() == "EC PRIVATE KEY" { pkcs8(curve, key.contents()) } else { key.into_contents() };
             EcdsaKeyPair::from_pkcs8(signing, &der)
                 .map(|pair| (pair, der))
                 .map_err(|error| JwtError::key("priv-key", method, &error))
         })
         .transpose()?;
     let check = match (public, &private) {
-        (Some(public), _) => {
-            DecodingKey::from_ec_pem(public).map_err(|error| JwtError::key("pub-key", method, &error))?
-        }
+        (Some(public), _) => DecodingKey::from_ec_pem(&public_key(public, method)?)
+            .map_err(|error| JwtError::key("pub-key", method, &error))?,
         (None, Some((pair, _))) => DecodingKey::from_ec_der(pair.public_key().as_ref()),
         (None, None) => return Err(JwtError::Missing("no pub-key or priv-key: cannot check tokens")),
     };
@@ -76,30 +76,30 @@ pub(super) fn elliptic(
 pub(super) fn edwards(public: Option<&[u8]>, private: Option<&[u8]>, method: &str) -> Result<Keys, JwtError> {
     let private = private
         .map(|private| {
-            let (_, der) = pem(private).ok_or_else(|| JwtError::key("priv-key", method, &"not a PEM file"))?;
+            let der = private_key(private, method)?.into_contents();
             Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der)
                 .map(|pair| (pair, der))
                 .map_err(|error| JwtError::key("priv-key", method, &error))
         })
         .transpose()?;
     let check = match (public, &private) {
-        (Some(public), _) => {
-            DecodingKey::from_ed_pem(public).map_err(|error| JwtError::key("pub-key", method, &error))?
-        }
+        (Some(public), _) => DecodingKey::from_ed_pem(&public_key(public, method)?)
+            .map_err(|error| JwtError::key("pub-key", method, &error))?,
         (None, Some((pair, _))) => DecodingKey::from_ed_der(pair.public_key().as_ref()),
         (None, None) => return Err(JwtError::Missing("no pub-key or priv-key: cannot check tokens")),
     };
     Ok(Keys { signing_key: private.map(|(_, der)| EncodingKey::from_ed_der(&der)), verifying_key: check })
 }
 
-/// Label and contents of the first PEM block.
-fn pem(text: &[u8]) -> Option<(String, Vec<u8>)> {
-    let text = std::str::from_utf8(text).ok()?;
-    let (_, rest) = text.split_once("-----BEGIN ")?;
-    let (label, rest) = rest.split_once("-----")?;
-    let (body, _) = rest.split_once("-----END ")?;
-    let base64: String = body.split_whitespace().collect();
-    Some((label.to_owned(), STANDARD.decode(base64).ok()?))
+fn private_key(file: &[u8], method: &str) -> Result<Pem, JwtError> {
+    pem::private_key(file).map_err(|reason| JwtError::key("priv-key", method, &reason))
+}
+
+/// The first block, as plain PEM.
+fn public_key(file: &[u8], method: &str) -> Result<Vec<u8>, JwtError> {
+    let blocks = pem::blocks(file).map_err(|reason| JwtError::key("pub-key", method, &reason))?;
+    let first = blocks.first().ok_or_else(|| JwtError::key("pub-key", method, &"not a PEM file"))?;
+    Ok(first.to_string().into_bytes())
 }
 
 /// Converts a SEC 1 key, which may not name its curve, to PKCS#8, which does.
@@ -129,7 +129,7 @@ mod tests {
     use crate::auth::jwt::{Jwt, JwtIdentity};
 
     fn to_pem(label: &str, der: &[u8]) -> Vec<u8> {
-        format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der)).into_bytes()
+        format!("\u{feff}{}", Pem::new(label, der)).into_bytes()
     }
 
     /// A new key in PKCS#8, and the SEC 1 key that it contains.
