@@ -46,6 +46,10 @@ impl FeatureLevel {
     pub const NEWEST_USERS: Self = Self(6);
     /// Rejects commands that read a prefix which has moved to another cluster.
     pub const MOVED_READS: Self = Self(6);
+    /// Nearly full records of idempotency keys keep no large responses.
+    pub const SHORT_RECORDS: Self = Self(6);
+    /// Secondaries report their progress to the archive of their primary.
+    pub const SECONDARY_REPORTS: Self = Self(6);
     /// The highest level that this version supports. Levels are listed in docs/internals/formats.md.
     pub const SUPPORTED: Self = Self(6);
 }

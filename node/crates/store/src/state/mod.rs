@@ -44,7 +44,9 @@ pub use crate::lease::LeaseChange;
 pub use crate::mvcc::RevisionEvents;
 pub use alarm::{RaisedBy, alarms, alarms_raised, rejection_by_alarm};
 pub use effects::{ApplyError, CommittedEntry, CommittedPayload, Effects, ExecutedCommand};
-pub use idempotency::{RECORDS_BYTES_MAX, RecordUsage, check_records, is_repetition, record_usage};
+pub use idempotency::{
+    RECORDS_BYTES_MAX, RECORDS_PERCENT_SHORT, RecordUsage, check_records, is_repetition, record_usage, records_percent,
+};
 pub use key_counts::{CountScope, KeyCounts};
 pub use machine::StateMachine;
 pub use meta::{applied, check_rows, leader_unix_ms, membership, parent_timeline, replaced_history_ids};

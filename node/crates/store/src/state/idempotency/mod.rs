@@ -5,7 +5,8 @@
 //! still repeat. A free-text key is a session with one write. `rows.rs` has the format.
 //!
 //! - A record is written in the batch of its write, so snapshots and restores keep the two together.
-//! - No record is removed before its time. If the records take too much space, new keyed writes are rejected.
+//! - No record is removed before its time. If the records take too much space, new keyed writes are rejected. Before
+//!   that, large responses lose their reads, so that a few clients cannot fill the space of all.
 //! - Time is counted in steps between the leader's stamps. A clock that jumps counts as one step, in both directions.
 
 mod rows;
@@ -18,16 +19,20 @@ use holdfast_proto::log::{Command, Idempotency, IdempotencyRecord, Outcome, Repl
 
 pub use self::rows::check_all as check_records;
 use holdfast_base::env::{mutant_active, sometimes};
+use holdfast_base::types::FeatureLevel;
 
 use self::rows::{Scope, Session, Totals};
 use super::command::error::CommandError;
 use crate::mvcc::Overlay;
-use crate::storage::{EngineError, View};
+use crate::storage::{EngineError, View, feature_level};
 
 /// Of a larger outcome, a record keeps neither previous values nor the results of ranges.
 pub(super) const OUTCOME_BYTES_MAX: usize = 64 * 1024;
 /// For free-text keys, and again for sessions. One user may take half.
 pub const RECORDS_BYTES_MAX: u64 = if cfg!(test) { 256 * 1024 } else { 128 * 1024 * 1024 };
+/// From this use of a limit on, a record keeps the reads only of a small outcome.
+pub const RECORDS_PERCENT_SHORT: u64 = 75;
+const SMALL_OUTCOME_BYTES_MAX: usize = 1024;
 /// The longest time that counts between two entries.
 const CLOCK_STEP_MS_MAX: u64 = 60_000;
 /// Records that one write removes from its session. The next writes remove the rest. More than the largest
@@ -48,6 +53,16 @@ pub fn record_usage(view: &dyn View) -> Result<RecordUsage, EngineError> {
     Ok(RecordUsage { free_text_bytes, session_bytes })
 }
 
+/// The highest use of a limit, in percent: of all records of one kind, or of those of one user.
+pub fn records_percent(view: &dyn View) -> Result<u64, EngineError> {
+    let Some(totals) = Totals::load(view)? else { return Ok(0) };
+    Ok(percent_used(totals.bytes[0].max(totals.bytes[1]), rows::largest_usage(view)?))
+}
+
+fn percent_used(of_all_bytes: u64, of_user_bytes: u64) -> u64 {
+    of_all_bytes.max(of_user_bytes.saturating_mul(2)).saturating_mul(100) / RECORDS_BYTES_MAX
+}
+
 /// Whether apply would answer the command from a record.
 pub fn is_repetition(view: &dyn View, command: &Command) -> Result<bool, EngineError> {
     Ok(KeyedWrite::of(view, command)?.is_some_and(|keyed| matches!(keyed.find_outcome(view), Ok(Some(_)))))
@@ -58,6 +73,8 @@ pub(super) struct KeyedWrite<'c> {
     key: &'c Idempotency,
     scope: Scope,
     session: Option<Session>,
+    /// Of its limits, before the write.
+    percent_used: u64,
 }
 
 impl<'c> KeyedWrite<'c> {
@@ -65,7 +82,7 @@ impl<'c> KeyedWrite<'c> {
     pub fn of(view: &dyn View, command: &'c Command) -> Result<Option<Self>, EngineError> {
         let Some(key) = &command.idempotency else { return Ok(None) };
         let scope = Scope::of(command.caller.as_ref().map_or("", |caller| &caller.user), key);
-        Ok(Some(Self { key, scope, session: Session::load(view, &scope)? }))
+        Ok(Some(Self { key, scope, session: Session::load(view, &scope)?, percent_used: 0 }))
     }
 
     /// The stored outcome, if the write was executed before.
@@ -105,6 +122,7 @@ impl<'c> KeyedWrite<'c> {
         };
         let of_user = rows::add_usage(overlay, &mut totals, &self.scope, added)?;
         totals.store(overlay);
+        self.percent_used = percent_used(totals.bytes_of(&self.scope), of_user);
         let whose = match (totals.bytes_of(&self.scope), of_user) {
             (all, _) if all >= RECORDS_BYTES_MAX => "all users",
             (_, of_user) if of_user >= RECORDS_BYTES_MAX / 2 => "this user",
@@ -116,7 +134,10 @@ impl<'c> KeyedWrite<'c> {
 
     /// After the write. `is_storable`: the answer has all previous values and ranges, and they were cheap to read.
     pub fn store(&self, overlay: &mut Overlay<'_>, answer: &Answer, is_storable: bool) -> Result<(), EngineError> {
-        let outcome = if is_storable && answer.encoded_len() <= OUTCOME_BYTES_MAX {
+        let is_short =
+            self.percent_used >= RECORDS_PERCENT_SHORT && feature_level(overlay)? >= FeatureLevel::SHORT_RECORDS;
+        let bytes_max = if is_short { SMALL_OUTCOME_BYTES_MAX } else { OUTCOME_BYTES_MAX };
+        let outcome = if is_storable && answer.encoded_len() <= bytes_max {
             Outcome { result: Some(answer.clone()), replay: Replay::Whole.into() }
         } else {
             Outcome { result: Some(without_reads(answer)), replay: Replay::Header.into() }

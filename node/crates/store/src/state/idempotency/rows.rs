@@ -218,6 +218,16 @@ pub fn add_usage(
     Ok(after)
 }
 
+/// The bytes of the user whose records of one kind take most.
+pub fn largest_usage(view: &dyn View) -> Result<u64, EngineError> {
+    let mut largest = 0_u64;
+    view.scan(COLUMN, Scan { from: b"u", to: Some(b"v"), backwards: false }, &mut |_, row| {
+        largest = decode_numbers(row).map_or(largest, |[bytes]| largest.max(bytes));
+        ControlFlow::Continue(())
+    })?;
+    Ok(largest)
+}
+
 pub fn add_expiry(overlay: &mut Overlay<'_>, totals: &mut Totals, scope: &Scope, expires_ms: u64) {
     overlay.put(COLUMN, scope.expiry_key(expires_ms), Vec::new());
     totals.next_expiry_ms = totals.next_expiry_ms.min(expires_ms);

@@ -1,6 +1,7 @@
 //! Writes with idempotency keys.
 
 use holdfast_base::rt::TestRng;
+use holdfast_base::types::FeatureLevel;
 use holdfast_proto::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_proto::etcdserverpb::request_op::Request as Op;
 use holdfast_proto::etcdserverpb::{AlarmRequest, AlarmType, LeaseRevokeRequest, RangeRequest, RequestOp, TxnRequest};
@@ -11,7 +12,7 @@ use holdfast_proto::log::{Caller, Command, Idempotency, Outcome, Replay};
 use super::member::{Member, put};
 use super::random_commands::RandomRequests as _;
 use super::rows;
-use crate::state::{RecordUsage, command, is_repetition, record_usage, rejection_by_alarm};
+use crate::state::{RecordUsage, command, is_repetition, record_usage, records_percent, rejection_by_alarm};
 use crate::storage::Column;
 
 const TTL_S: u32 = 900;
@@ -152,6 +153,24 @@ fn full_store_rejects_new_keys_and_evicts_nothing() {
     assert_eq!(member.rejection(in_session(put("k", 1), "s", 1, 1)), None, "sessions have their own space");
     pass(&mut member, TTL_S + 10);
     assert_eq!(record_usage(&*member.engine.view()).unwrap(), RecordUsage::default());
+}
+
+#[test]
+fn large_responses_leave_space_for_other_writes() {
+    for (user, kept_whole) in [("", 20), ("ann", 10)] {
+        let mut member = Member::new();
+        member.apply_all(vec![
+            command::raise_feature_level(FeatureLevel::SHORT_RECORDS),
+            put("k", 10_000),
+            put("s", 9),
+        ]);
+        let large = |key: u32| of_user(keyed(put("k", 10_000), &key.to_string()), user);
+        assert!((0..100).all(|key| member.rejection(large(key)).is_none()));
+        assert_eq!((0..100).filter(|key| member.apply(large(*key)).replay() == Replay::Whole).count(), kept_whole);
+        let small = member.apply_all(vec![of_user(keyed(put("s", 9), "small"), user); 2]);
+        assert_eq!(small[1].replay(), Replay::Whole);
+        assert!((75..100).contains(&records_percent(&*member.engine.view()).unwrap()));
+    }
 }
 
 #[test]
