@@ -34,6 +34,8 @@ pub mod pem;
 #[doc(hidden)]
 pub mod pod;
 mod progress_line;
+#[doc(hidden)]
+pub mod remedy;
 mod replication;
 mod restore_target;
 mod roles;

@@ -30,6 +30,10 @@ pub const DETAIL: &str = "holdfast-detail";
 /// Error: this cluster is not the primary, and has not executed the request. The value has the client URLs of the
 /// primary as far as it knows, separated by commas.
 pub const PRIMARY: &str = "holdfast-primary";
+/// Error of a member that waits to join: the client URLs of the cluster that it has found, separated by commas.
+pub const MEMBERS: &str = "holdfast-members";
+/// With [`MEMBERS`]: the id of that cluster, in hexadecimal.
+pub const CLUSTER_ID: &str = "holdfast-cluster-id";
 /// Error: milliseconds to wait before the next attempt. The status has the same as `google.rpc.RetryInfo`.
 pub const RETRY_AFTER_MS: &str = "holdfast-retry-after-ms";
 

@@ -1,31 +1,12 @@
 //! The commands of [`Problem`]s for members that run on Kubernetes.
 //!
-//! Server and client write each command as for a machine with systemd; this module translates it. A pod is recognized
-//! by the host of its URLs, which is known also while it is down.
+//! A pod is recognized by the host of its URLs, which is known also while it is down.
 
+use crate::remedy::{Action, Remedy};
 use crate::v1::{Problem, TopologyResponse};
 
 /// Where the image has its data directory.
 const DATA_DIR: &str = "/var/lib/holdfast/data";
-const DESCRIBE: &str = "describe pod {pod}";
-/// A container has no access to the kernel's log, the disks or the time service.
-const ON_NODE: &str = "get pod {pod} -o wide      # then, on its node: {command}";
-
-/// How a command begins, and the arguments of `kubectl` that replace it. The first match counts.
-const TRANSLATIONS: [(&str, &str); 12] = [
-    ("systemctl stop holdfast", "logs {pod} --tail=50"),
-    ("systemctl ", DESCRIBE),
-    ("curl ", DESCRIBE),
-    ("journalctl -u holdfast -n ", "logs {pod} --tail={rest}"),
-    ("journalctl -u holdfast | ", "logs {pod} | {rest}"),
-    ("df ", "exec {pod} -- sh -c '{command}'"),
-    ("ls ", "exec {pod} -- ls -lR <data directory>"),
-    ("openssl x509 ", "describe pod {pod} | grep SecretName"),
-    ("getent hosts ", "get pods,services"),
-    ("dmesg", ON_NODE),
-    ("iostat", ON_NODE),
-    ("timedatectl", ON_NODE),
-];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pod<'a> {
@@ -48,32 +29,43 @@ impl<'a> Pod<'a> {
         Some(Self { namespace, name: has_ordinal.then_some(first) })
     }
 
-    /// `None` for a command without a translation. Those of `holdfastctl` need none, and are returned as they are.
-    pub fn translate(self, command: &str) -> Option<String> {
-        if command.starts_with("holdfastctl ") {
-            return Some(command.to_owned());
-        }
-        let (rest, form) = TRANSLATIONS.iter().find_map(|(start, form)| Some((command.strip_prefix(start)?, form)))?;
-        let arguments = self.name.map_or_else(|| "get pods".to_owned(), |name| form.replace("{pod}", name));
-        let arguments = arguments.replace("{rest}", rest).replace("{command}", command);
-        Some(format!("kubectl -n {} {}", self.namespace, arguments.replace("<data directory>", DATA_DIR)))
+    pub fn command(self, action: Action) -> String {
+        let arguments = match (action, self.name) {
+            (Action::Ctl(_) | Action::CtlInTurn(..), _) => return action.shell_command(),
+            (_, None) => "get pods".to_owned(),
+            (Action::ShowService | Action::StartService | Action::RequestLiveness, Some(pod)) => {
+                format!("describe pod {pod}")
+            }
+            // The StatefulSet would start it again.
+            (Action::StopService | Action::ShowLog, Some(pod)) => format!("logs {pod} --tail=50"),
+            (Action::SearchLog(text), Some(pod)) => format!("logs {pod} | grep '{text}'"),
+            (Action::ShowDiskSpace, Some(pod)) => format!("exec {pod} -- sh -c 'df -h {DATA_DIR}; df -i {DATA_DIR}'"),
+            (Action::ListFiles, Some(pod)) => format!("exec {pod} -- ls -lR {DATA_DIR}"),
+            (Action::ShowCertificate, Some(pod)) => format!("describe pod {pod} | grep SecretName"),
+            (Action::LookUpHost, Some(_)) => "get pods,services".to_owned(),
+            (Action::OnMachine(command), Some(pod)) => {
+                format!("get pod {pod} -o wide      # then, on its node: {command}")
+            }
+        };
+        format!("kubectl -n {} {arguments}", self.namespace)
     }
 }
 
 impl Problem {
-    /// Translates the command if `url` is that of a pod.
+    /// Gives it the command for a pod if `url` is that of one.
     pub fn adapt_to_url(&mut self, url: &str) {
-        if let Some(command) = Pod::from_url(url).and_then(|pod| pod.translate(&self.command)) {
-            self.command = command;
+        if let Some((pod, remedy)) = Pod::from_url(url).zip(Remedy::of(self)) {
+            self.command = pod.command(remedy.action);
         }
     }
 }
 
-/// Translates the commands for those members of `topology` that run in pods. A problem of the whole cluster is checked
-/// on a member that has the same command, or else on the one that has answered.
+/// Adapts the commands for those members of `topology` that run in pods. A problem of the whole cluster is checked
+/// on a member that needs the same action, or else on the one that has answered.
 pub fn adapt_to_pods(mut problems: Vec<Problem>, topology: &TopologyResponse) -> Vec<Problem> {
+    let action_of = |problem: &Problem| Remedy::of(problem).map(|remedy| remedy.action);
     let member_of = |problem: &Problem| {
-        let alike = problems.iter().filter(|other| other.command == problem.command);
+        let alike = problems.iter().filter(|other| action_of(other) == action_of(problem));
         let id = std::iter::once(problem).chain(alike).map(|it| it.member_id).find(|id| *id != 0);
         let id = id.or(topology.header.map(|header| header.member_id))?;
         topology.members.iter().find(|member| member.id == id)
@@ -103,7 +95,7 @@ mod tests {
             ("http://$(id)-0.prod.svc:2380", "systemctl status holdfast"),
             ("http://[::1]:2380", "systemctl status holdfast"),
         ] {
-            let mut problem = Problem { command: "systemctl status holdfast".into(), ..Problem::default() };
+            let mut problem = Remedy::MEMBER_DOWN.problem(String::new());
             problem.adapt_to_url(url);
             assert_eq!(problem.command, expected);
         }
@@ -117,19 +109,19 @@ mod tests {
             members: [(1, "kv-1.a.svc"), (2, "kv-2.a.svc"), (3, "n3")].map(member).into(),
             ..Default::default()
         };
-        let df = "kubectl -n a exec kv-2 -- sh -c 'df -h /var/lib/holdfast/data'";
+        let df = "kubectl -n a exec kv-2 -- sh -c 'df -h /var/lib/holdfast/data; df -i /var/lib/holdfast/data'";
+        let unknown = Remedy { name: "OF_A_LATER_VERSION", ..Remedy::CLOCK };
         let cases = [
-            (0, "df -h <data directory>", df),
-            (2, "df -h <data directory>", df),
-            (0, "journalctl -u holdfast | grep 'peer '", "kubectl -n a logs kv-1 | grep 'peer '"),
-            (2, "journalctl -u holdfast -n 50", "kubectl -n a logs kv-2 --tail=50"),
-            (3, "journalctl -u holdfast -n 50", "journalctl -u holdfast -n 50"),
-            (2, "dmesg | tail", "kubectl -n a get pod kv-2 -o wide      # then, on its node: dmesg | tail"),
-            (2, "holdfastctl topology", "holdfastctl topology"),
-            (2, df, df),
+            (0, Remedy::DISK_FULL, df),
+            (2, Remedy::SNAPSHOT_SPACE, df),
+            (0, Remedy::CUT_OFF, "kubectl -n a logs kv-1 | grep 'peer '"),
+            (2, Remedy::NOT_READY, "kubectl -n a logs kv-2 --tail=50"),
+            (3, Remedy::NOT_READY, "journalctl -u holdfast -n 50"),
+            (2, Remedy::LOG_CORRUPT, "kubectl -n a get pod kv-2 -o wide      # then, on its node: dmesg | tail"),
+            (2, Remedy::NO_QUORUM, "holdfastctl topology"),
+            (2, unknown, "timedatectl"),
         ];
-        let problems =
-            cases.map(|(member_id, command, _)| Problem { member_id, command: command.into(), ..Default::default() });
+        let problems = cases.map(|(member_id, remedy, _)| Problem { member_id, ..remedy.problem(String::new()) });
         let commands: Vec<_> = adapt_to_pods(problems.into(), &topology).into_iter().map(|it| it.command).collect();
         assert_eq!(commands, cases.map(|(_, _, expected)| expected));
     }

@@ -1,7 +1,7 @@
 //! What a [`ReplicationStatus`] means, for clients.
 
 use crate::v1::replication_status::Role;
-use crate::v1::{MigrationPhase, ReplicatedCluster, ReplicationStatus, TopologyResponse};
+use crate::v1::{MigrationPhase, ReplicatedCluster, ReplicationStatus, SwitchedOff, TopologyResponse};
 
 /// `east (1a2b3c)`. Clusters may have the same name.
 pub fn cluster_text(cluster: Option<&ReplicatedCluster>) -> String {
@@ -41,6 +41,11 @@ impl TopologyResponse {
     /// Whether the cluster is a primary. `availability` is only about its own log.
     pub fn is_from_primary(&self) -> bool {
         self.replication.as_ref().is_none_or(|replication| replication.role() == Role::Primary)
+    }
+
+    /// Whether a switch rejects the writes to all keys.
+    pub fn are_writes_switched_off(&self) -> bool {
+        matches!(self.switched_off(), SwitchedOff::AllWrites | SwitchedOff::AllWritesAndReads)
     }
 
     /// Whether a migration keeps the cluster from serving even serializable reads.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use holdfast_proto::pod::adapt_to_pods;
+use holdfast_proto::remedy::Remedy;
 use holdfast_proto::status_text::{
     CLUSTER_REPLACED, STALE_DISK, START_JOINS, START_NEEDS_CLUSTER, START_NEEDS_REPAIR, START_NEEDS_SPACE,
     START_REPLACES_MEMBER, STARTING,
@@ -28,55 +29,41 @@ const TIME_MAX: Duration = Duration::from_millis(1800);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1200);
 const PEER_WAIT_MS: u32 = 600;
 
-/// A text in the error of a connection, its meaning, the first command, and the documentation. The first match counts.
-const CAUSES: [[&str; 4]; 19] = [
-    [OTHER_CLUSTER, "from here, its client URL leads to another cluster", "holdfastctl member list", STATUS],
+/// A text in the error of a connection, its meaning, and what to do.
+type Cause = (&'static str, &'static str, Remedy);
+
+/// The first match counts.
+const CAUSES: [Cause; 19] = [
+    (OTHER_CLUSTER, "from here, its client URL leads to another cluster", Remedy::OTHER_CLUSTER),
     // Before the errors of connections, which these may quote.
-    [CLUSTER_REPLACED, "its cluster was replaced, so it serves nothing", "journalctl -u holdfast -n 50", REPLACED],
-    [START_NEEDS_CLUSTER, "it is empty, and has found no cluster", "journalctl -u holdfast -n 50", JOIN],
-    [START_JOINS, "it waits to join", "journalctl -u holdfast -n 50", JOIN],
-    [START_REPLACES_MEMBER, "it replaces itself", "journalctl -u holdfast -n 50", REJOIN],
-    [START_NEEDS_SPACE, "its start waits for space", "df -h <data directory>; df -i <data directory>", DISK_FULL],
-    [START_NEEDS_REPAIR, "its start waits for a repair", "journalctl -u holdfast -n 50", STATE_CORRUPT],
-    ["refused", "not running", "systemctl start holdfast", MEMBER_DOWN],
-    ["alert: ", "it rejects this client's certificate", "holdfastctl status --cert <file> --key <file>", TLS],
-    ["expired", "certificate expired", "openssl x509 -noout -enddate -in <--cert-file>", RENEWAL],
-    ["certificate", "its certificate is not trusted", "holdfastctl status --cacert <file>", TLS],
-    ["lookup", "name lookup failed", "getent hosts <host>", "docs/runbooks/name-lookup-failed.md"],
-    [
+    (CLUSTER_REPLACED, "its cluster was replaced, so it serves nothing", Remedy::CLUSTER_REPLACED),
+    (START_NEEDS_CLUSTER, "it is empty, and has found no cluster", Remedy::WAITS_TO_JOIN),
+    (START_JOINS, "it waits to join", Remedy::WAITS_TO_JOIN),
+    (START_REPLACES_MEMBER, "it replaces itself", Remedy::REPLACES_ITSELF),
+    (START_NEEDS_SPACE, "its start waits for space", Remedy::DISK_FULL),
+    (START_NEEDS_REPAIR, "its start waits for a repair", Remedy::WAITS_FOR_REPAIR),
+    ("refused", "not running", Remedy::NOT_RUNNING),
+    ("alert: ", "it rejects this client's certificate", Remedy::CLIENT_CERTIFICATE),
+    ("expired", "certificate expired", Remedy::CERTIFICATE),
+    ("certificate", "its certificate is not trusted", Remedy::SERVER_CERTIFICATE),
+    ("lookup", "name lookup failed", Remedy::NAME_LOOKUP),
+    (
         NO_LOGIN,
         "it runs, but the login did not finish, as in an election or while a new leader waits for a lagging voter",
-        "journalctl -u holdfast -n 50",
-        LAGGING,
-    ],
-    [LEARNER, "it runs, but a learner accepts no login", "holdfastctl status --endpoints <a voter>", STATUS],
-    [JOINING, "it runs, and is catching up", "holdfastctl status --endpoints <another member>", LAGGING],
-    [REPLAYING, "it has restarted, and applies its log", "holdfastctl endpoint status", LAGGING],
-    ["etcdserver:", "not ready", "journalctl -u holdfast -n 50", "docs/runbooks/not-ready.md"],
-    ["no response", SILENT, "systemctl status holdfast", MEMBER_DOWN],
-    ["time", SILENT, "systemctl status holdfast", MEMBER_DOWN],
+        Remedy::SLOW_LOGIN,
+    ),
+    (LEARNER, "it runs, but a learner accepts no login", Remedy::LEARNER_LOGIN),
+    (JOINING, "it runs, and is catching up", Remedy::JOINING),
+    (REPLAYING, "it has restarted, and applies its log", Remedy::RESTARTED),
+    ("etcdserver:", "not ready", Remedy::NOT_READY),
+    ("no response", SILENT, Remedy::MEMBER_DOWN),
+    ("time", SILENT, Remedy::MEMBER_DOWN),
 ];
-const OTHER_CAUSE: [&str; 4] =
-    ["", "connection failed; check the address, and http or https", "curl -v <address>/livez", MEMBER_DOWN];
+const OTHER_CAUSE: Cause = ("", "connection failed; check the address, and http or https", Remedy::CONNECTION);
 const SILENT: &str = "frozen, cut off, or its machine is down";
 const LEARNER: &str = "not supported for learner";
 const JOINING: &str = "this member is joining";
 const REPLAYING: &str = "this member is replaying";
-const CUT_OFF: [&str; 3] = [
-    "it answers this client, but not its peers",
-    "journalctl -u holdfast | grep 'peer '",
-    "docs/runbooks/peer-unreachable.md",
-];
-const DISK_FULL: &str = "docs/runbooks/disk-full.md";
-const STATE_CORRUPT: &str = "docs/runbooks/state-corrupt.md";
-const LAGGING: &str = "docs/runbooks/member-lagging.md";
-const MEMBER_DOWN: &str = "docs/runbooks/member-down.md";
-const STATUS: &str = "docs/operate/status.md#status-commands";
-const JOIN: &str = "docs/runbooks/waiting-to-join.md";
-const REJOIN: &str = "docs/runbooks/automatic-rejoin.md";
-const REPLACED: &str = "docs/runbooks/cluster-replaced.md";
-const RENEWAL: &str = "docs/operate/tls.md#renewing-certificates";
-const TLS: &str = "docs/runbooks/tls-errors.md";
 
 /// The result of [`Client::diagnose`].
 #[derive(Clone, Debug)]
@@ -177,8 +164,8 @@ impl Replies {
                 *reported = Problem { member_id: member.id, ..explain(&text, status) };
             }
             (Some(reported), None) if is_unreachable && own.is_some() => {
-                let [cause, command, doc] = CUT_OFF.map(str::to_owned);
-                *reported = Problem { text: format!("{}: {cause}", reported.text), command, doc, ..reported.clone() };
+                let text = format!("{}: it answers this client, but not its peers", reported.text);
+                *reported = Problem { member_id: member.id, age_ms: reported.age_ms, ..Remedy::CUT_OFF.problem(text) };
             }
             (_, Some(status)) if !is_unreachable && !is_stale && is_connection_failure(status) => {
                 let text = format!("member unreachable for this client: {}", member.name);
@@ -197,47 +184,33 @@ impl Replies {
         let own = cluster_of(topology).unwrap_or_default();
         let foreign = self.answers.iter().filter_map(cluster_of).find(|cluster| *cluster != own);
         let foreign = foreign.map(|other| format!("endpoints of two clusters: this is {own:x}, another is {other:x}"));
-        let problem = |text| Problem {
-            text,
-            command: "holdfastctl endpoint status".to_owned(),
-            doc: "docs/operate/members.md#replacing-a-member".to_owned(),
-            ..Problem::default()
-        };
+        let problem = |text| Remedy::STRANGER.problem(text);
         foreign.into_iter().chain(removed(topology, &self.answers)).map(problem).collect()
     }
 }
 
 /// Not a rejection, a login or a late answer, which a member that works may have too.
 fn is_connection_failure(status: &Status) -> bool {
-    let [words, cause, ..] = cause_of(status);
+    let (words, cause, _) = cause_of(status);
     retry::classify(status) != FailureKind::Rejected
         && ![NO_LOGIN, LEARNER, JOINING, REPLAYING].contains(&words)
         && cause != SILENT
 }
 
-fn cause_of(status: &Status) -> [&'static str; 4] {
-    CAUSES.into_iter().find(|[words, ..]| status.message().contains(words)).unwrap_or(OTHER_CAUSE)
+fn cause_of(status: &Status) -> Cause {
+    CAUSES.into_iter().find(|(words, ..)| status.message().contains(words)).unwrap_or(OTHER_CAUSE)
 }
 
 fn explain(what: &str, status: &Status) -> Problem {
-    let [_, cause, command, doc] = cause_of(status);
+    let (_, cause, remedy) = cause_of(status);
     let detail = if cause == SILENT { String::new() } else { format!(" ({})", reason(status)) };
-    let (command, doc) = (command.to_owned(), doc.to_owned());
-    Problem { text: format!("{what}: {cause}{detail}"), command, doc, ..Problem::default() }
+    remedy.problem(format!("{what}: {cause}{detail}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::not_connected;
-
-    #[test]
-    fn every_cause_has_a_command_for_pods() {
-        let pod = holdfast_proto::pod::Pod::from_url("https://kv-0.prod.svc:2379").expect("a pod");
-        for command in CAUSES.iter().chain([&OTHER_CAUSE]).map(|[_, _, command, _]| command).chain([&CUT_OFF[1]]) {
-            assert!(pod.translate(command).is_some(), "add to proto/src/pod.rs: {command}");
-        }
-    }
 
     #[test]
     fn only_silence_is_called_frozen() {
@@ -262,8 +235,8 @@ mod tests {
             replies.add_own_view(&member, &mut problems);
             problems.into_iter().map(|problem| problem.doc).collect::<Vec<_>>()
         };
-        assert_eq!(docs(STARTING, START_NEEDS_SPACE), [DISK_FULL]);
-        assert_eq!(docs(STALE_DISK, START_REPLACES_MEMBER), [REJOIN]);
+        assert_eq!(docs(STARTING, START_NEEDS_SPACE), [Remedy::DISK_FULL.doc]);
+        assert_eq!(docs(STALE_DISK, START_REPLACES_MEMBER), [Remedy::REJOIN.doc]);
         assert_eq!(docs(STALE_DISK, "connection refused"), ["of its peers"]);
     }
 
@@ -271,7 +244,11 @@ mod tests {
     fn start_that_waits_is_linked_to_its_cause() {
         let steps = ["disk full, startup waiting: no space", "state corrupt: waiting for n2: connection refused"];
         let doc = |step| explain("n1", &Status::unavailable(format!("etcdserver: no leader: {step}"))).doc;
-        assert_eq!(steps.map(doc), [DISK_FULL, STATE_CORRUPT]);
-        assert_eq!(doc("state corrupt, waiting for n2: connection refused"), STATE_CORRUPT, "of earlier servers");
+        assert_eq!(steps.map(doc), [Remedy::DISK_FULL.doc, Remedy::STATE_CORRUPT.doc]);
+        assert_eq!(
+            doc("state corrupt, waiting for n2: connection refused"),
+            Remedy::STATE_CORRUPT.doc,
+            "of earlier servers"
+        );
     }
 }

@@ -7,8 +7,8 @@ use holdfast_proto::v1::lost_writes_update::Update;
 use holdfast_proto::v1::promote_request::Kind;
 use holdfast_proto::v1::replication_server::Replication;
 use holdfast_proto::v1::{
-    DeclineRequest, DemoteRequest, LostWrites, LostWritesRequest, LostWritesUpdate, PromoteRequest, ReplicationStatus,
-    ReplicationStatusRequest,
+    DeclineRequest, DemoteRequest, ForgetSecondaryRequest, LostWrites, LostWritesRequest, LostWritesUpdate,
+    PromoteRequest, ReplicationStatus, ReplicationStatusRequest,
 };
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
@@ -31,6 +31,7 @@ pub struct ReplicationService {
     demote: RpcMethod,
     decline: RpcMethod,
     promote: RpcMethod,
+    forget: RpcMethod,
     lost_writes: RpcMethod,
 }
 
@@ -46,6 +47,7 @@ impl ReplicationService {
             demote: unary("Demote"),
             decline: unary("Decline"),
             promote: unary("Promote"),
+            forget: unary("Forget"),
             lost_writes: context.rpc(ServerStream, SERVICE, "LostWrites"),
         }
     }
@@ -138,6 +140,10 @@ impl Replication for ReplicationService {
         };
         let about = format!("epoch {}, {how}", request.get_ref().epoch);
         self.promote.unary_about(about, request, |request, call| self.answer_promote(request, call)).await
+    }
+
+    async fn forget(&self, request: Request<ForgetSecondaryRequest>) -> Result<Response<ReplicationStatus>, Status> {
+        self.forget.unary(request, async |_, _| self.current()).await
     }
 
     async fn lost_writes(

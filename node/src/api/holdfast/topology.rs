@@ -176,6 +176,7 @@ impl TopologyService {
             is_migration_stalled: context.migrator().is_stalled(),
             history_without_archive: self.history_without_archive(&call).await,
             user: call.caller.name().to_owned(),
+            switched_off: 0,
             has_read_quorum: found.has_read_quorum,
             alarms: alarms.into_iter().map(str::to_owned).collect(),
             preferred_leader_zones: context.member().placement().leader_zones.clone(),
@@ -188,12 +189,10 @@ impl TopologyService {
 
 fn problem_to_wire(problem: health::Problem, is_local: bool) -> Problem {
     Problem {
-        text: problem.text,
         member_id: problem.member.map_or(0, |member| member.0),
         age_ms: problem.age.map_or(0, |age| age.as_millis() as u64),
-        command: problem.remedy.command.to_owned(),
-        doc: problem.remedy.doc.to_owned(),
         is_local,
+        ..problem.remedy.problem(problem.text)
     }
 }
 
@@ -250,6 +249,7 @@ fn member_to_wire(found: health::TopologyMember) -> TopologyMember {
         lag_entries: found.lag_entries,
         is_replaying: found.is_replaying,
         memory: found.memory,
+        cannot_reconnect_to: Vec::new(),
         space: found.space.map(|SpaceStatus { state_bytes, quota_bytes, free_bytes, .. }| MemberSpace {
             state_bytes,
             quota_bytes,

@@ -343,7 +343,7 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
             // Other states explain their lag.
             let lag = row.catch_up.as_ref().map(CatchUp::to_string).or(entries).filter(|_| state == READ_STALLED);
             let lag = lag.map(|lag| format!("; also lagging, {lag}")).unwrap_or_default();
-            (format!("member unhealthy: {member}, {state}{lag}"), Remedy::of_state(state))
+            (format!("member unhealthy: {member}, {state}{lag}"), problem::remedy_of_state(state))
         }
         MemberHealth::Reported(_) if row.is_replaying && !is_ok(&row.health) && row.catch_up.is_none() => (
             format!("member lagging: {member}, {} entries; it replays its log after a start", row.lag_entries),

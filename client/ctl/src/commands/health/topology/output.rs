@@ -141,10 +141,7 @@ mod tests {
             peer_urls: vec![],
             version: if health == "ok" { "0.2.0".into() } else { String::new() },
             feature_level: 2,
-            member_role: 0,
-            is_replaying: false,
-            memory: None,
-            space: None,
+            ..TopologyMember::default()
         };
         let zone = |zone: &str, voters_up, has_quorum_without_zone| ZoneQuorum {
             zone: zone.into(),
