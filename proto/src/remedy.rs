@@ -69,7 +69,7 @@ remedies! {
     APPLY_STOPPED SearchLog("apply waiting") "docs/runbooks/entry-cannot-be-applied.md"
     ARCHIVE_LAG Ctl("backup status") "docs/runbooks/archive-lag.md"
     ARCHIVE_NOT_SHARED Ctl("backup doctor") "docs/runbooks/archive-not-shared.md"
-    ARCHIVE_UNREADABLE Ctl("backup status") "docs/runbooks/archive-gap.md"
+    ARCHIVE_UNREADABLE Ctl("backup status") "docs/runbooks/archive-lag.md"
     CATCHING_UP Ctl("events --kind repair") "docs/runbooks/member-lagging.md"
     CERTIFICATE ShowCertificate "docs/operate/tls.md#renewing-certificates"
     CLOCK OnMachine("timedatectl") "docs/runbooks/clock-differs.md"

@@ -68,7 +68,7 @@ pub enum StartError {
     BootstrappedTwice { dir: PathBuf, what: HistoryMismatch },
     #[error(
         "member removed from cluster: {member}, cluster {cluster}; run `holdfastctl member add NAME \
-         --peer-urls=...`, then start it with an empty data directory and --initial-cluster-state existing"
+         --peer-urls=...`, then start it with an empty data directory"
     )]
     Removed { member: MemberId, cluster: ClusterId },
     #[error(

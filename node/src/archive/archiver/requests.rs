@@ -115,9 +115,14 @@ impl Archiver {
             .remove_after(async {
                 let restored = match archive.restore_keys(&catalog, target, &workspace, progress).await {
                     Err(ArchiveError::NotCovered { target, detail }) if all.len() > 1 => {
-                        let others =
-                            "; for an earlier cluster, add the --timeline that `holdfast restore --list` shows";
-                        return Err(ArchiveError::NotCovered { target, detail: detail + others });
+                        let others: Vec<_> =
+                            all.iter().map(String::as_str).filter(|it| *it != archive.timeline()).collect();
+                        let detail = format!(
+                            "{detail}; the archive also has other clusters: {}; `holdfastctl restore --prefix <prefix> \
+                             --to <target> --timeline <id> --dry-run` shows their keys",
+                            others.join(", ")
+                        );
+                        return Err(ArchiveError::NotCovered { target, detail });
                     }
                     restored => restored?,
                 };

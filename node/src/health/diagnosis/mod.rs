@@ -327,7 +327,8 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
         // Members publish their name when they start, or after their first snapshot.
         MemberHealth::Unreachable if name.is_empty() => {
             let urls = row.entry.member.peer_urls.join(", ");
-            let advice = "start it with --initial-cluster-state existing, the first time with an empty data directory";
+            let advice = "start it with --join, or with the settings that `member add` has printed; the first time \
+                          with an empty data directory";
             (
                 format!("member not started, or unreachable before it has joined: {member}, {urls}; {advice}"),
                 Remedy::MEMBERSHIP,
