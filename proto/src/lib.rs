@@ -39,15 +39,17 @@ pub mod remedy;
 mod replication;
 mod restore_target;
 mod roles;
-mod size;
 #[doc(hidden)]
 pub mod status_text;
+#[doc(hidden)]
+pub mod text;
 
 pub use migration::is_fence_id;
 pub use progress_line::ProgressLine;
-pub use restore_target::utc_text;
 pub use roles::cluster_text;
-pub use size::parse_size;
+#[cfg(feature = "sizes")]
+pub use text::parse_size;
+pub use text::utc_text;
 
 pub mod mvccpb {
     tonic::include_proto!("mvccpb");

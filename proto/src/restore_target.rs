@@ -2,104 +2,84 @@
 
 use std::fmt;
 
-use chrono::{DateTime, Local, NaiveDateTime, NaiveTime, TimeZone};
+use jiff::ZonedDateTime;
 
+use crate::text::{TimeError, exact_utc_text, parse_past_time_at};
 use crate::v1::restore_target::Point;
 use crate::v1::{ArchivedCluster, BackupProgress, RestorableRange, RestoreTarget};
 
-const FORMS: &str =
-    "use latest, revision 1234, 14:31, 14:31:05, 2025-06-30 14:31, 2025-06-30T14:31:05Z, or a time ago like 5m";
-const AGE_UNITS_S: [(char, i64); 4] = [('d', 86_400), ('h', 3600), ('m', 60), ('s', 1)];
 const BAR_WIDTH: u64 = 20;
 
 impl RestoreTarget {
-    pub const LATEST: Self = Self { point: None };
+    pub const LATEST: Self = Self { point: None, fraction_ms: 0 };
 
     pub fn revision(revision: i64) -> Self {
-        Self { point: Some(Point::Revision(revision)) }
+        Self { point: Some(Point::Revision(revision)), fraction_ms: 0 }
     }
 
     pub fn time(unix_s: u64) -> Self {
-        Self { point: Some(Point::UnixS(unix_s)) }
+        Self { point: Some(Point::UnixS(unix_s)), fraction_ms: 0 }
+    }
+
+    /// The state with all writes before this millisecond.
+    pub fn time_ms(unix_ms: u64) -> Self {
+        Self { fraction_ms: (unix_ms % 1000) as u32, ..Self::time(unix_ms / 1000) }
+    }
+
+    /// `None` unless it is a time.
+    pub fn unix_ms(&self) -> Option<u64> {
+        let Some(Point::UnixS(unix_s)) = self.point else { return None };
+        Some(unix_s.saturating_mul(1000).saturating_add(self.fraction_ms.into()))
     }
 
     /// Parses `latest`, `revision N` or `[time] T`. A time without an offset is local, and one without a date is today.
-    /// `90s`, `5m`, `1h30m` and `1d` are that long ago.
+    /// `90s`, `1.5h` and `10 minutes ago` are that long ago.
     ///
     /// # Errors
     /// What is wrong, and the accepted forms.
     pub fn parse(text: &str) -> Result<Self, String> {
-        Self::parse_at(text, &Local::now())
+        Self::parse_at(text, &ZonedDateTime::now())
     }
 
-    fn parse_at<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Result<Self, String> {
+    fn parse_at(text: &str, now: &ZonedDateTime) -> Result<Self, String> {
+        let invalid = || format!("invalid target: {text:?}; use latest, revision 1234, {}", TimeError::FORMS);
         let after = |word| text.trim().strip_prefix(word).map(|rest: &str| rest.trim_start_matches([' ', ':', '=']));
         if text.trim() == "latest" {
             return Ok(Self::LATEST);
         }
         if let Some(number) = after("revision") {
-            let revision = number.parse().ok().filter(|revision| *revision > 0);
-            return revision.map(Self::revision).ok_or_else(|| format!("invalid revision: {number:?}; {FORMS}"));
+            return number.parse().ok().filter(|revision| *revision > 0).map(Self::revision).ok_or_else(invalid);
         }
-        let unix_s = parse_time(after("time").unwrap_or(text.trim()), now)?;
-        let target = Self::time(u64::try_from(unix_s).map_err(|_| format!("time before 1970: {text}"))?);
-        if unix_s > now.timestamp() {
-            return Err(format!("time is in the future: {text} is {target}; add the date, or the offset from UTC"));
-        }
-        Ok(target)
-    }
-}
-
-/// In seconds. Each unit occurs at most once, the largest first.
-fn parse_age(text: &str) -> Option<i64> {
-    let (mut rest, mut age_s) = (text, 0);
-    for (unit, unit_s) in AGE_UNITS_S {
-        if let Some((number, after)) = rest.split_once(unit) {
-            age_s += i64::from(number.parse::<u32>().ok()?) * unit_s;
-            rest = after;
+        match parse_past_time_at(after("time").unwrap_or(text), now) {
+            Ok(unix_ms) => Ok(Self::time_ms(unix_ms)),
+            Err(TimeError::Invalid(_)) => Err(invalid()),
+            Err(error) => Err(error.to_string()),
         }
     }
-    (rest.is_empty() && !text.is_empty()).then_some(age_s)
-}
-
-fn parse_time<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Result<i64, String> {
-    if let Some(age_s) = parse_age(text) {
-        return Ok(now.timestamp() - age_s);
-    }
-    let spaced = text.replacen('T', " ", 1);
-    let mut with_offset = ["%F %T%.f%#z", "%F %R%#z"].iter().map(|form| DateTime::parse_from_str(&spaced, form));
-    if let Some(time) = with_offset.find_map(Result::ok) {
-        return Ok(time.timestamp());
-    }
-    let dated = ["%F %T", "%F %R"].iter().find_map(|form| NaiveDateTime::parse_from_str(&spaced, form).ok());
-    let today = ["%T", "%R"].iter().find_map(|form| NaiveTime::parse_from_str(text, form).ok());
-    let local = dated.or(today.map(|time| now.date_naive().and_time(time)));
-    let local = local.ok_or_else(|| format!("invalid target: {text:?}; {FORMS}"))?;
-    let time = now.timezone().from_local_datetime(&local).single();
-    time.map(|time| time.timestamp()).ok_or_else(|| format!("clocks were changed at {text}; add the offset from UTC"))
 }
 
 /// In a form that [`RestoreTarget::parse`] accepts.
 impl fmt::Display for RestoreTarget {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.point {
-            None => out.write_str("latest"),
-            Some(Point::Revision(revision)) => write!(out, "revision {revision}"),
-            Some(Point::UnixS(unix_s)) => out.write_str(&utc_text(unix_s.saturating_mul(1000))),
+        match (self.point, self.unix_ms()) {
+            (Some(Point::Revision(revision)), _) => write!(out, "revision {revision}"),
+            (_, Some(unix_ms)) => out.write_str(&exact_utc_text(unix_ms)),
+            _ => out.write_str("latest"),
         }
     }
 }
 
-/// RFC 3339 in UTC, to the second.
-pub fn utc_text(unix_ms: u64) -> String {
-    let time = i64::try_from(unix_ms).ok().and_then(DateTime::from_timestamp_millis);
-    time.map_or_else(|| format!("{unix_ms} ms after 1970"), |time| time.format("%FT%TZ").to_string())
+impl RestorableRange {
+    /// The times that restore the first and the last revision.
+    pub fn targets(&self) -> [RestoreTarget; 2] {
+        [self.first_unix_ms, self.last_unix_ms].map(|written_ms| RestoreTarget::time_ms(written_ms.saturating_add(1)))
+    }
 }
 
 impl fmt::Display for RestorableRange {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "from {} (revision {})", utc_text(self.first_unix_ms), self.first_revision)?;
-        write!(out, " to {}", utc_text(self.last_unix_ms))?;
+        let [first, last] = self.targets();
+        write!(out, "from {first} (revision {}) to {last}", self.first_revision)?;
         if self.last_revision > 0 { write!(out, " (revision {})", self.last_revision) } else { Ok(()) }
     }
 }
@@ -141,7 +121,8 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Result<String, String> {
-        let now = DateTime::parse_from_rfc3339("2025-06-30T15:00:00+02:00").unwrap();
+        let berlin = jiff::tz::TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        let now = ZonedDateTime::new("2025-06-30T15:00:00+02:00".parse().unwrap(), berlin);
         let target = RestoreTarget::parse_at(text, &now)?;
         assert_eq!(RestoreTarget::parse_at(&target.to_string(), &now), Ok(target));
         Ok(target.to_string())
@@ -159,7 +140,17 @@ mod tests {
             ("1h30m", "2025-06-30T11:30:00Z"),
             ("time 2d", "2025-06-28T13:00:00Z"),
             ("2025-06-29 23:59", "2025-06-29T21:59:00Z"),
-            ("2025-06-29T23:59:01.750Z", "2025-06-29T23:59:01Z"),
+            ("2025-06-29T23:59:01.750Z", "2025-06-29T23:59:01.750Z"),
+            ("2025-06-29 23:59:01.5", "2025-06-29T21:59:01.500Z"),
+            ("09:55:22.716307+00", "2025-06-30T09:55:22.716Z"),
+            ("9:55 UTC", "2025-06-30T09:55:00Z"),
+            ("2025-06-29", "2025-06-28T22:00:00Z"),
+            ("2025-06-29 UTC", "2025-06-29T00:00:00Z"),
+            ("2025-06-29 23:59:01 +0000 UTC", "2025-06-29T23:59:01Z"),
+            ("2025-06-29 23:59:01 +0530", "2025-06-29T18:29:01Z"),
+            ("1.5h", "2025-06-30T11:30:00Z"),
+            ("10 minutes ago", "2025-06-30T12:50:00Z"),
+            ("now", "2025-06-30T13:00:00Z"),
             ("2025-06-29T23:59-05:00", "2025-06-30T04:59:00Z"),
         ] {
             assert_eq!(parse(text).as_deref(), Ok(expected), "{text}");
@@ -168,13 +159,15 @@ mod tests {
 
     #[test]
     fn ambiguous_and_future_targets_are_rejected() {
-        for text in ["", "1431", "revision", "revision 0", "revision -3", "25:00", "yesterday", "2025-06-29"] {
+        for text in ["", "1431", "revision", "revision 0", "revision -3", "25:00", "yesterday", "2025-02-31"] {
             assert!(parse(text).unwrap_err().contains("use latest"), "{text}");
         }
-        for text in ["m", "-5m", "5ms", "5M", "1.5h", "30m1h", "1h30"] {
+        for text in ["0", "m", "-5m", "5M", "1h30", "ago", "14:31 CET", "20250629"] {
             assert!(parse(text).unwrap_err().contains("a time ago"), "{text}");
         }
         assert!(parse("99999d").unwrap_err().contains("before 1970"));
+        assert!(parse("2025-03-30 02:30").unwrap_err().contains("clocks were changed"));
+        assert!(parse("2024-10-27 02:30").unwrap_err().contains("clocks were changed"));
         assert!(parse("15:01").unwrap_err().contains("future"));
     }
 

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use holdfast_proto::v1::backup_client::BackupClient;
 use holdfast_proto::v1::backup_update::Update;
+use holdfast_proto::v1::restore_target::Point;
 use holdfast_proto::v1::verify_archive_request::Level;
 use holdfast_proto::v1::{
     ArchiveListing, ArchivedBase, ArchivedHistory, BackupProgress, BackupStatusRequest, BackupStatusResponse,
     BackupUpdate, CreateBaseRequest, DoctorReport, DoctorRequest, DrillReport, DrillRequest, FindRevisionRequest,
-    KeyringListing, KeyringRequest, ListArchiveRequest, PruneArchiveRequest, PruneReport, ReadArchivedHistoryRequest,
-    VerifyArchiveRequest, VerifyReport,
+    FindRevisionResponse, KeyringListing, KeyringRequest, ListArchiveRequest, PruneArchiveRequest, PruneReport,
+    ReadArchivedHistoryRequest, RestoreTarget, VerifyArchiveRequest, VerifyReport,
 };
 use tonic::{Code, Response, Status, Streaming};
 
@@ -76,8 +77,31 @@ impl Client {
     /// # Errors
     /// Rejected with [`tonic::Code::OutOfRange`] if the cluster's history does not reach back that far.
     pub async fn revision_at(&self, unix_s: u64) -> Result<i64, Error> {
+        self.revision_of(RestoreTarget::time(unix_s)).await
+    }
+
+    /// The revision of a target, or 0 for the latest. Sends a request only for a time, which may have milliseconds.
+    ///
+    /// # Errors
+    /// As [`Client::revision_at`].
+    pub async fn revision_of(&self, target: RestoreTarget) -> Result<i64, Error> {
+        match target.point {
+            None => Ok(0),
+            Some(Point::Revision(revision)) => Ok(revision),
+            Some(Point::UnixS(unix_s)) => {
+                let request = FindRevisionRequest { unix_s, fraction_ms: target.fraction_ms, or_start: false };
+                Ok(self.find_revision(request).await?.revision)
+            }
+        }
+    }
+
+    /// Like [`Client::revision_of`], with all fields of the request and the response.
+    ///
+    /// # Errors
+    /// As [`Client::revision_at`].
+    pub async fn find_revision(&self, request: FindRevisionRequest) -> Result<FindRevisionResponse, Error> {
         let send = |channel, request| async move { BackupClient::new(channel).find_revision(request).await };
-        Ok(self.unary(Route::read(), FindRevisionRequest { unix_s }, send).await?.revision)
+        self.unary(Route::read(), request, send).await
     }
 
     operation! {

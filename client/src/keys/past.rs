@@ -4,7 +4,6 @@ use holdfast_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use holdfast_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use holdfast_proto::mvccpb::KeyValue;
 use holdfast_proto::v1::backup_update::Update;
-use holdfast_proto::v1::restore_target::Point;
 use holdfast_proto::v1::{BackupProgress, ReadArchivedKeysRequest, RestoreTarget};
 use tonic::Code;
 
@@ -34,12 +33,7 @@ impl Get<Client> {
         target: RestoreTarget,
         mut on_progress: impl FnMut(&BackupProgress),
     ) -> Result<PastRange, Error> {
-        let revision = match target.point {
-            None => Ok(0),
-            Some(Point::Revision(revision)) => Ok(revision),
-            Some(Point::UnixS(unix_s)) => self.client.revision_at(unix_s).await,
-        };
-        let reason = match revision {
+        let reason = match self.client.revision_of(target).await {
             Ok(revision) => match self.clone().revision(revision).await {
                 Err(Error::Rejected { code: Code::OutOfRange, message }) if message.contains("compacted") => {
                     format!("revision {revision} is compacted")

@@ -38,7 +38,8 @@ pub fn check(input: &mut Input<'_>) {
     static WHOLE: LazyLock<Objects> = LazyLock::new(|| RUNTIME.block_on(whole_archive()));
     let point =
         [None, Some(Point::Revision(input.number().cast_signed())), Some(Point::UnixS(1000 + input.number() / 2))];
-    let (target, damages, mut objects) = (RestoreTarget { point: input.choose(&point) }, input.below(4), WHOLE.clone());
+    let (target, damages, mut objects) =
+        (RestoreTarget { point: input.choose(&point), fraction_ms: 0 }, input.below(4), WHOLE.clone());
     (0..damages).for_each(|_| damage(&mut objects, input));
     let store = MemoryObjectStore { objects: objects.into(), ..MemoryObjectStore::default() };
     let (archive, progress) =

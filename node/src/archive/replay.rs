@@ -32,10 +32,10 @@ pub enum Stop {
 
 impl From<RestoreTarget> for Stop {
     fn from(target: RestoreTarget) -> Self {
-        match target.point {
-            None => Self::End,
-            Some(Point::Revision(revision)) => Self::Revision(Revision(revision)),
-            Some(Point::UnixS(unix_s)) => Self::UnixMs(unix_s.saturating_mul(1000)),
+        match (target.point, target.unix_ms()) {
+            (Some(Point::Revision(revision)), _) => Self::Revision(Revision(revision)),
+            (_, Some(unix_ms)) => Self::UnixMs(unix_ms),
+            _ => Self::End,
         }
     }
 }

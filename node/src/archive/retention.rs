@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chrono::{DateTime, Datelike as _};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use holdfast_base::rt;
 use holdfast_proto::archive::Pruned;
 use holdfast_proto::v1::PruneReport;
+use jiff::Timestamp;
+use jiff::tz::Offset;
 
 use super::base::chunk_key;
 use super::catalog::log_end_in;
@@ -48,8 +49,8 @@ fn week_of(unix_ms: u64) -> u64 {
 }
 
 fn month_of(unix_ms: u64) -> u64 {
-    let time = i64::try_from(unix_ms).ok().and_then(DateTime::from_timestamp_millis).unwrap_or_default();
-    u64::from(time.year_ce().1) * 12 + u64::from(time.month0())
+    let time = Offset::UTC.to_datetime(Timestamp::from_millisecond(unix_ms.cast_signed()).unwrap_or_default());
+    u64::from(time.year().unsigned_abs()) * 12 + u64::from(time.month().unsigned_abs()) - 1
 }
 
 impl Retention {

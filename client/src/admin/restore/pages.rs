@@ -74,7 +74,7 @@ impl Pages {
     ) -> Result<(), Error> {
         match target.point {
             Some(Point::Revision(revision)) => self.revision = revision,
-            Some(Point::UnixS(unix_s)) => match self.client.revision_at(unix_s).await {
+            Some(Point::UnixS(_)) => match self.client.revision_of(target).await {
                 Ok(revision) => self.revision = revision,
                 Err(Error::Rejected { code: Code::OutOfRange, message }) => {
                     self.open_archive(target, "", on_event).await.map_err(|error| explain(&message, error))?;

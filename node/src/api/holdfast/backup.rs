@@ -9,13 +9,13 @@ use holdfast_base::types::FeatureLevel;
 use holdfast_proto::archive::archiver_server::Archiver as ArchiverApi;
 use holdfast_proto::archive::{ExchangeRequest, FindRequest, FindResponse, MemberState};
 use holdfast_proto::encryption::Key;
-use holdfast_proto::utc_text;
+use holdfast_proto::text::{exact_utc_text, utc_text};
 use holdfast_proto::v1::backup_server::Backup;
 use holdfast_proto::v1::backup_update::Update;
 use holdfast_proto::v1::{
     BackupStatusRequest, BackupStatusResponse, BackupUpdate, CreateBaseRequest, DoctorRequest, DrillRequest,
     FindRevisionRequest, FindRevisionResponse, KeyringRequest, ListArchiveRequest, PruneArchiveRequest,
-    ReadArchivedHistoryRequest, ReadArchivedKeysRequest, VerifyArchiveRequest,
+    ReadArchivedHistoryRequest, ReadArchivedKeysRequest, RestoreTarget, VerifyArchiveRequest,
 };
 use holdfast_store::auth::BuiltinRole;
 use holdfast_store::storage::View;
@@ -87,10 +87,16 @@ impl BackupService {
         Ok(BackupStatusResponse { header: Some(self.context.member().header()?), history_start, ..status })
     }
 
-    async fn answer_find_revision(&self, unix_s: u64, call: CallContext) -> Result<FindRevisionResponse, Status> {
+    async fn answer_find_revision(
+        &self,
+        request: FindRevisionRequest,
+        call: CallContext,
+    ) -> Result<FindRevisionResponse, Status> {
+        let FindRevisionRequest { unix_s, fraction_ms, or_start } = request;
+        let unix_ms = RestoreTarget { fraction_ms, ..RestoreTarget::time(unix_s) }.unix_ms().unwrap_or_default();
         let now = self.context.member().peers().wall_clocks().cluster_unix_ms();
-        let time = utc_text(unix_s.saturating_mul(1000));
-        if unix_s > now / 1000 + FUTURE_S_MAX {
+        let time = exact_utc_text(unix_ms);
+        if unix_ms / 1000 > now / 1000 + FUTURE_S_MAX {
             return Err(Status::invalid_argument(format!(
                 "holdfast: {time} is in the future: it is {}",
                 utc_text(now)
@@ -100,21 +106,27 @@ impl BackupService {
         let context = &self.context;
         let find = move |view: &dyn View| -> Result<_, Status> {
             let compacted = mvcc::compacted(view).or_status()?;
-            Ok(state::revision_at(view, unix_s).or_status()?.filter(|(revision, _)| *revision >= compacted))
+            let found = state::revision_at(view, unix_ms).or_status()?;
+            let found = found.filter(|(revision, _)| *revision >= compacted);
+            let start = (found.is_none() && or_start).then(|| history_start(view)).transpose().or_status()?;
+            Ok((found, start.filter(|start| unix_s < start.unix_s)))
         };
-        match context.reads().lookup(call.class, call.deadline, find).await?? {
-            Some((revision, next_unix_s)) => {
+        let (found, start) = context.reads().lookup(call.class, call.deadline, find).await??;
+        let revision = match (found, start) {
+            (Some((revision, next_unix_s)), _) => {
                 ArchiveError::check_clock(revision, next_unix_s.saturating_mul(1000), now).map_err(to_status)?;
-                Ok(FindRevisionResponse {
-                    header: Some(context.member().header_at(context.member().revision()?)),
-                    revision: revision.0,
-                })
+                revision.0
             }
-            None if context.member().feature_level()? < FeatureLevel::TIME_INDEX => {
-                Err(Status::out_of_range("holdfast: the cluster records no times until `upgrade finish` has run"))
+            (None, Some(start)) => start.compact_revision.max(1),
+            _ if context.member().feature_level()? < FeatureLevel::TIME_INDEX => {
+                return Err(Status::out_of_range(
+                    "holdfast: the cluster records no times until `upgrade finish` has run",
+                ));
             }
-            None => Err(Status::out_of_range(format!("holdfast: the cluster's history begins after {time}"))),
-        }
+            _ => return Err(Status::out_of_range(format!("holdfast: the cluster's history begins after {time}"))),
+        };
+        let header = Some(context.member().header_at(context.member().revision()?));
+        Ok(FindRevisionResponse { header, revision, start })
     }
 
     async fn stream<Q, F>(
@@ -187,7 +199,7 @@ impl Backup for BackupService {
         &self,
         request: Request<FindRevisionRequest>,
     ) -> Result<Response<FindRevisionResponse>, Status> {
-        self.find_revision.unary(request, |request, call| self.answer_find_revision(request.unix_s, call)).await
+        self.find_revision.unary(request, |request, call| self.answer_find_revision(request, call)).await
     }
 
     async fn list(&self, request: Request<ListArchiveRequest>) -> Result<Response<Updates>, Status> {

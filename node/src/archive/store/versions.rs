@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chrono::DateTime;
+use jiff::Timestamp;
 use object_store::ClientOptions;
 use object_store::aws::AmazonS3;
 use object_store::client::{HttpConnector as _, HttpRequestBody, ReqwestConnector};
@@ -97,8 +97,8 @@ impl Versions {
         let deletions = page.delete_marker.into_iter().map(|entry| (entry, false));
         // Newest first for each key.
         for (entry, is_upload) in deletions.chain(page.version.into_iter().map(|entry| (entry, true))) {
-            let time = DateTime::parse_from_rfc3339(&entry.last_modified).map_err(|error| describe(&error))?;
-            let unix_ms = u64::try_from(time.timestamp_millis()).unwrap_or(0);
+            let time = entry.last_modified.parse::<Timestamp>().map_err(|error| describe(&error))?;
+            let unix_ms = u64::try_from(time.as_millisecond()).unwrap_or(0);
             let Some(key) = entry.key.strip_prefix(prefix).filter(|_| unix_ms < before_unix_ms) else { continue };
             let is_later = |known: &Change| unix_ms > known.unix_ms || (unix_ms == known.unix_ms && is_upload);
             if self.changes.get(key).is_none_or(is_later) {

@@ -101,9 +101,7 @@ impl KeyEvents {
     }
 
     fn read(self, view: &dyn View, keys_only: bool, budget: &mut PageBudget) -> Result<Option<KeyChange>, ReadError> {
-        let Some(after) = self.after.filter(|after| self.before.is_some() || after.kind == EventKind::Put) else {
-            return Ok(None);
-        };
+        let Some(after) = self.after else { return Ok(None) };
         let mut before = self.before.map(|rev| versions::read(view, rev)).transpose()?;
         let mut after = versions::read(view, after.meta.mod_rev)?;
         let value = |version: &KeyVersion| version.kv.as_ref().map(|kv| kv.value.clone());

@@ -149,7 +149,7 @@ fn pages_of_a_diff_have_each_changed_key_once() {
             let writes = events.iter().filter(|(at, _)| (from_revision + 1..=to_revision).contains(at)).count() as u64;
             (key.clone(), [from_revision, to_revision].map(|at| value_at(events, at).cloned()), writes)
         });
-        let expected: Vec<_> = changes.filter(|(_, values, writes)| *writes > 0 && *values != [None, None]).collect();
+        let expected: Vec<_> = changes.filter(|(_, _, writes)| *writes > 0).collect();
         let mut request = DiffRequest { prefix: prefix.into(), from_revision, to_revision, ..DiffRequest::default() };
         let mut found = Vec::new();
         loop {
@@ -158,7 +158,7 @@ fn pages_of_a_diff_have_each_changed_key_once() {
                 let key = text(&change.after.as_ref().unwrap().kv.as_ref().unwrap().key);
                 let values =
                     [change.before, change.after].map(|it| Some(text(&it.filter(|it| !it.is_deletion)?.kv?.value)));
-                assert_eq!(change.is_value_equal, values[0] == values[1]);
+                assert_eq!(change.is_value_equal, values[0].is_some() && values[0] == values[1]);
                 found.push((key, values, change.writes));
             }
             request.start_key = page.next_key;

@@ -5,21 +5,56 @@
 //! ```
 //!
 //! The first entry of each second on the leader's clock adds a row. A compaction removes the rows of its history.
+//! Within a second, the authors of the events have the times.
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use holdfast_base::types::{FeatureLevel, Revision};
 
-use crate::mvcc::{Overlay, RevisionBounds};
+use crate::mvcc::{self, EventRevision, Overlay, ReadError, RevisionBounds, versions};
 use crate::storage::{Column, EngineError, Scan, View, feature_level};
 
 /// Rows that one compaction removes. The next one removes the rest.
 const REMOVED_ROWS_MAX: usize = 100_000;
 
+/// The revision with all writes before this millisecond, and the second of the next commands (0: none). `None` if the
+/// times do not reach back that far.
+pub fn revision_at(view: &dyn View, unix_ms: u64) -> Result<Option<(Revision, u64)>, ReadError> {
+    let unix_s = unix_ms / 1000;
+    let at_start = revision_at_second(view, unix_s)?;
+    if unix_ms.is_multiple_of(1000) {
+        return Ok(at_start);
+    }
+    let Some(((Revision(mut low), _), at_end)) = at_start.zip(revision_at_second(view, unix_s + 1)?) else {
+        return Ok(None);
+    };
+    let Revision(mut high) = at_end.0;
+    while low < high {
+        let middle = low + (high - low + 1) / 2;
+        match written_unix_ms(view, Revision(middle))? {
+            Some(written) if written < unix_ms => low = middle,
+            Some(_) => high = middle - 1,
+            None => return Ok(None),
+        }
+    }
+    Ok(Some(if Revision(low) == at_end.0 { at_end } else { (Revision(low), unix_s) }))
+}
+
+/// Of the first event from this revision on. `None` if it has no author.
+fn written_unix_ms(view: &dyn View, revision: Revision) -> Result<Option<u64>, ReadError> {
+    let mut first = None;
+    mvcc::scan_events(view, EventRevision::start_of(revision), &mut |event| {
+        first = Some(event.rev);
+        ControlFlow::Break(())
+    })?;
+    let version = first.map(|rev| versions::read(view, rev)).transpose()?;
+    Ok(version.and_then(|version| version.author).map(|author| author.unix_ms))
+}
+
 /// The revision when the second began, and the second of the next commands (0: none). `None` if the index does not
 /// reach back that far.
-pub fn revision_at(view: &dyn View, unix_s: u64) -> Result<Option<(Revision, u64)>, EngineError> {
+fn revision_at_second(view: &dyn View, unix_s: u64) -> Result<Option<(Revision, u64)>, EngineError> {
     let key = unix_s.to_be_bytes();
     // Without an earlier row, there may have been writes that the index has not seen.
     if rows(view, Scan { from: &[], to: Some(&key), backwards: true }, 1, |_| true)?.is_empty() {
@@ -105,8 +140,9 @@ mod tests {
     fn times_resolve_from_the_raise_until_their_history_is_compacted() {
         let engine = MemoryEngineFactory::new(std::sync::Arc::new(FaultyDisk::new(1))).open("/s".as_ref()).unwrap();
         let put = || command::put(PutRequest { key: "k".into(), ..PutRequest::default() });
-        let at =
-            |seconds: [u64; 7]| seconds.map(|second| revision_at(&*engine.view(), second).unwrap().map(|(at, _)| at.0));
+        let at = |seconds: [u64; 7]| {
+            seconds.map(|second| revision_at_second(&*engine.view(), second).unwrap().map(|(at, _)| at.0))
+        };
         apply(&*engine, 8_000, put());
         assert_eq!(at([9; 7]), [None; 7], "level 1 has no index");
         apply(&*engine, 10_200, command::raise_feature_level(FeatureLevel::TIME_INDEX));
@@ -118,5 +154,19 @@ mod tests {
         apply(&*engine, 15_500, command::compact(CompactionRequest { revision: 6, physical: false }));
         assert_eq!(at(seconds), [None, None, None, None, Some(6), Some(6), Some(7)]);
         assert_eq!(first_second(&*engine.view()).unwrap(), Some(14));
+    }
+
+    #[test]
+    fn times_within_a_second_resolve_by_the_authors() {
+        let engine = MemoryEngineFactory::new(std::sync::Arc::new(FaultyDisk::new(1))).open("/s".as_ref()).unwrap();
+        let put = || command::put(PutRequest { key: "k".into(), ..PutRequest::default() });
+        apply(&*engine, 9_000, command::raise_feature_level(FeatureLevel::AUTHORS));
+        let written = [10_000, 10_250, 10_250, 10_251, 10_999, 12_400];
+        written.into_iter().for_each(|unix_ms| apply(&*engine, unix_ms, put()));
+        for unix_ms in 10_000..13_000 {
+            let expected = 1 + written.iter().filter(|written| **written < unix_ms).count() as i64;
+            let (found, _) = revision_at(&*engine.view(), unix_ms).unwrap().unwrap();
+            assert_eq!(found, Revision(expected), "{unix_ms}");
+        }
     }
 }

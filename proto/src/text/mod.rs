@@ -1,0 +1,102 @@
+//! One grammar each for durations, sizes, times and endpoints, and the one place where bytes become text.
+//!
+//! The server and `holdfastctl` share them. What a `*_text` function writes, its `parse_*` function reads. An error is a
+//! message for people.
+
+mod endpoint;
+#[cfg(all(test, feature = "sizes"))]
+mod tests;
+mod time;
+
+use std::io::Read;
+use std::time::Duration;
+
+use encoding_rs_io::DecodeReaderBytesBuilder;
+
+pub use self::endpoint::{Endpoint, Transport, parse_endpoint};
+pub(crate) use self::time::parse_past_time_at;
+pub use self::time::{TimeError, exact_utc_text, parse_past_time, parse_time, utc_text};
+
+/// Go's limit, about 292 years. Adding it to an `Instant` cannot overflow.
+const DURATION_MAX: Duration = Duration::from_nanos(i64::MAX.unsigned_abs());
+const SECOND_NS: u128 = 1_000_000_000;
+const DURATION_UNITS_NS: [(&str, u128); 7] = [
+    ("d", 86_400 * SECOND_NS),
+    ("h", 3600 * SECOND_NS),
+    ("m", 60 * SECOND_NS),
+    ("s", SECOND_NS),
+    ("ms", 1_000_000),
+    ("us", 1000),
+    ("ns", 1),
+];
+
+/// Parses `500ms`, `1.5h`, `1h30m`, `90min`, `7d`, `1w`, `10 minutes`. Only 0 needs no unit.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    let trimmed = text.trim();
+    // Go accepts `.5s`.
+    let zero = if trimmed.starts_with('.') { "0" } else { "" };
+    match humantime::parse_duration(&format!("{zero}{trimmed}")) {
+        // humantime takes `5M` for months, where people mean minutes.
+        Ok(duration) if duration <= DURATION_MAX && !trimmed.contains('M') => Ok(duration),
+        Ok(duration) if duration > DURATION_MAX => Err(format!("{text:?} is too long: at most 292 years")),
+        _ => Err(format!("{text:?} is not a duration; write a number and a unit, such as 500ms, 10s, 1h30m or 7d")),
+    }
+}
+
+/// Exact, and one word: `1h30m`, `7d`, `1s500ms`.
+pub fn duration_text(duration: Duration) -> String {
+    let (mut text, mut rest_ns) = (String::new(), duration.as_nanos());
+    for (unit, unit_ns) in DURATION_UNITS_NS {
+        if rest_ns >= unit_ns {
+            text += &format!("{}{unit}", rest_ns / unit_ns);
+            rest_ns %= unit_ns;
+        }
+    }
+    if text.is_empty() { "0s".to_owned() } else { text }
+}
+
+/// Parses `4096`, `1.5GB`, `64MiB`, `8Gi` as bytes. `kB` and `k` are 1,000, `KiB` and `Ki` 1,024.
+#[cfg(feature = "sizes")]
+pub fn parse_size(text: &str) -> Result<u64, String> {
+    let trimmed = text.trim();
+    let without_bytes = trimmed.trim_end_matches(['B', 'b', ' ']);
+    if let Ok(bytes) = without_bytes.parse() {
+        return Ok(bytes);
+    }
+    let has_factor = without_bytes.ends_with(char::is_alphabetic);
+    match trimmed.parse() {
+        // bytesize saturates.
+        Ok(bytesize::ByteSize(u64::MAX)) => Err(format!("{text:?} is too large: less than 16EiB is needed")),
+        Ok(bytesize::ByteSize(bytes)) if has_factor => Ok(bytes),
+        _ => Err(format!("{text:?} is not a size; write whole bytes or add a unit, such as 4096, 1.5GB or 64MiB")),
+    }
+}
+
+/// Exact, and one word, in the largest unit that divides it: `64MiB`, `10MB`, `4097`.
+#[cfg(feature = "sizes")]
+pub fn size_text(bytes: u64) -> String {
+    use bytesize::{GB, GIB, KB, KIB, MB, MIB, TB, TIB};
+    let units =
+        [("TiB", TIB), ("TB", TB), ("GiB", GIB), ("GB", GB), ("MiB", MIB), ("MB", MB), ("KiB", KIB), ("kB", KB)];
+    let unit = units.into_iter().find(|(_, unit_bytes)| bytes > 0 && bytes.is_multiple_of(*unit_bytes));
+    unit.map_or_else(|| bytes.to_string(), |(unit, unit_bytes)| format!("{}{unit}", bytes / unit_bytes))
+}
+
+/// The text of a file in UTF-8, or in UTF-16 with a byte order mark. The mark is removed, and line ends stay.
+pub fn decode(bytes: &[u8]) -> Result<String, String> {
+    const ADVICE: &str = "save it as UTF-8";
+    let mut utf8 = Vec::new();
+    decoding(bytes).read_to_end(&mut utf8).map_err(|error| error.to_string())?;
+    if utf8.iter().take(2).any(|byte| *byte == 0) {
+        return Err(format!("it is binary, UTF-32, or UTF-16 without a byte order mark; {ADVICE}"));
+    }
+    String::from_utf8(utf8).map_err(|error| {
+        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+        format!("line {} is not UTF-8; {ADVICE}", valid.split(|byte| *byte == b'\n').count())
+    })
+}
+
+/// Like [`decode`], for a stream. Bytes that are not UTF-8 pass unchanged, so the caller must check them.
+pub fn decoding<R: Read>(bytes: R) -> impl Read + use<R> {
+    DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(bytes)
+}
