@@ -228,7 +228,10 @@ impl ClientCore {
         wait: Duration,
     ) -> Result<Option<u32>, Status> {
         let mut stub = TopologyClient::new(connection.channel.clone());
-        match rt::timeout(wait, stub.describe(DescribeRequest {})).await {
+        // A member that is starting holds a call for a part of its timeout, and then reports what it waits for.
+        let mut request = tonic::Request::new(DescribeRequest {});
+        request.set_timeout(wait);
+        match rt::timeout(wait, stub.describe(request)).await {
             Ok(Ok(response)) => {
                 let description = response.into_inner();
                 let cluster_id = description.header.unwrap_or_default().cluster_id;
@@ -246,12 +249,12 @@ impl ClientCore {
                 slot.record_claim(Claim::Etcd);
                 Ok(None)
             }
-            Ok(Err(status)) => {
+            Ok(Err(status)) if !retry::is_timeout(&status) => {
                 let is_rejected = retry::classify(&status) == FailureKind::Rejected;
                 slot.record_claim(if is_rejected { Claim::NotPrimary } else { Claim::Silent });
                 Err(status)
             }
-            Err(_) => {
+            Ok(Err(_)) | Err(_) => {
                 slot.record_claim(Claim::Silent);
                 Err(Status::deadline_exceeded(request_timeout_text(&slot.address)))
             }
