@@ -234,7 +234,20 @@ fn format_record(record: AuditRecord, member: &str, lost: u64) -> String {
     if lost > 0 {
         add("lines_lost_before", lost.into());
     }
-    format!("{}\n", Value::Object(line))
+    escape_for_terminals(&Value::Object(line).to_string()) + "\n"
+}
+
+/// JSON escapes only the first 32 control characters. These occur only inside strings, so the value stays the same.
+fn escape_for_terminals(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
+    for letter in json.chars() {
+        if letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            escaped.push_str(&format!("\\u{:04x}", u32::from(letter)));
+        } else {
+            escaped.push(letter);
+        }
+    }
+    escaped
 }
 
 enum AuditSink {
@@ -343,7 +356,7 @@ mod tests {
             request: 7,
             remote: None,
             via: None,
-            user: "ann\"\n".to_owned(),
+            user: "ann\"\n\u{9b}\u{202e}".to_owned(),
             service: "etcdserverpb.Auth",
             method: "UserAdd",
             resource: "user bob".to_owned(),
@@ -358,8 +371,9 @@ mod tests {
     fn record_is_one_json_line() {
         let line = format_record(record(AuditKind::AdminAction), "n1", 0);
         assert_eq!(line.matches('\n').count(), 1, "a name cannot forge a line");
+        assert!(line.is_ascii(), "{line}");
         let read: Value = serde_json::from_str(&line).unwrap();
-        assert_eq!((&read["user"], &read["outcome"]), (&"ann\"\n".into(), &"rejected".into()));
+        assert_eq!((&read["user"], &read["outcome"]), (&"ann\"\n\u{9b}\u{202e}".into(), &"rejected".into()));
         assert_eq!((&read["method"], &read["request_id"]), (&"etcdserverpb.Auth/UserAdd".into(), &7.into()));
         assert!(read.get("lines_lost_before").is_none());
     }

@@ -321,7 +321,11 @@ impl Maintenance for MaintenanceService {
     type SnapshotStream = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
 
     async fn snapshot(&self, request: Request<SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        let (call_record, _request) = self.snapshot.open_stream(&request).await?;
+        let (mut call_record, _request) = self.snapshot.open_stream(&request).await?;
+        let quorum = snapshot_stream::Quorum::from_metadata(request.metadata());
+        if quorum == snapshot_stream::Quorum::Optional {
+            call_record.subject = "with --without-quorum".to_owned().into();
+        }
         let permit = Arc::clone(&self.snapshot_permits).try_acquire_owned().map_err(|_| grpc_status::overloaded());
         let permit = self.context.check_keys_visible().and(permit);
         let (permit, resume) = match permit.and_then(|permit| Ok((permit, Resume::from_metadata(request.metadata())?)))
@@ -335,7 +339,6 @@ impl Maintenance for MaintenanceService {
         let (member, stopping, kept) =
             (self.context.member().clone(), self.stopping.clone(), self.kept_snapshots.clone());
         let reads = Arc::clone(self.context.reads());
-        let quorum = snapshot_stream::Quorum::from_metadata(request.metadata());
         let source = snapshot_stream::SnapshotSource { member, reads, quorum, stopping, kept, resume, permit };
         let mut response = streamed(snapshot_stream::blobs(source, self.snapshot.clone(), call_record));
         if let Some(resume) = resume {
