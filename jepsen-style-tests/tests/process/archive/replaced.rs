@@ -16,6 +16,7 @@ async fn serves_nothing(cluster: &ProcessCluster, node: usize, by: &str) {
         Some(()).filter(|()| read.err().contains(by)).ok_or(read.err())
     };
     holdfast_jepsen::testbed::process::until(WAIT_TIMEOUT, "the name of the new cluster", rejected).await;
+    expect(&on_node("put key other --command-timeout=1s"), 1, &["cluster replaced", by]);
     expect(&on_node("status"), 2, &["its cluster was replaced", by, "cluster-replaced.md"]);
 }
 
@@ -37,7 +38,7 @@ async fn restore_with_the_same_archive_stops_the_old_cluster_and_a_copy_does_not
     let secondary = empty_members(&ProcessClusterSpec::holdfast(1));
     expect(&ctl(&secondary, &format!("init --timeout=60s --follow {}", store.location.url)), 0, &[]);
     let copy = empty_members(&ProcessClusterSpec::holdfast(1));
-    expect(&ctl(&copy, &restore), 0, &["created from"]);
+    expect(&ctl(&copy, &restore), 0, &["created from", "this is a copy"]);
     let new = empty_members(&store.spec(1));
     expect(&ctl(&new, &restore), 1, &["old cluster is running", "answers at"]);
     expect(&ctl(&new, &format!("{restore} --confirm-new-cluster always")), 1, &["old cluster is running"]);
@@ -68,6 +69,31 @@ async fn restore_with_the_same_archive_stops_the_old_cluster_and_a_copy_does_not
     old.kill9(0);
     old.spawn(0);
     serves_nothing(&old, 0, &id).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_that_gets_the_archive_of_its_source_is_no_successor() {
+    let store = Store::directory();
+    let mut old = started(&store.spec(1)).await;
+    old.client().put("key", "value").await.unwrap();
+    let timeline = archived(&old).await.timeline;
+    let restore = format!("init --timeout=60s --restore-from {} --to latest --timeline {timeline}", store.location.url);
+    let mut copy = empty_members(&ProcessClusterSpec::holdfast(1));
+    expect(&ctl(&copy, &restore), 0, &["this is a copy"]);
+    copy.kill9(0);
+    copy.add_flag(0, &format!("--archive-url={}", store.location.url));
+    copy.spawn(0);
+    archived(&copy).await;
+    expect(&ctl(&old, "--command-timeout=60s backup now"), 0, &[]);
+
+    old.kill9(0);
+    let new = empty_members(&store.spec(1));
+    let created = ctl(&new, &restore);
+    expect(&created, 0, &["created from"]);
+    assert!(!created.err().contains("copy"), "{}", created.err());
+    copy.kill9(0);
+    copy.spawn(0);
+    cluster_id(&copy).await;
 }
 
 /// Without an archive, and without `init`: the survivor becomes a cluster of its own.

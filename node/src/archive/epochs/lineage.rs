@@ -9,14 +9,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::{try_join, try_join_all};
 use holdfast_base::rt;
-use holdfast_proto::archive::ReplacementRecord;
+use holdfast_proto::archive::{LogEnd, ReplacementRecord};
 use holdfast_proto::peer::{BackupOrigin, ClusterReplacement};
 
-use crate::archive::catalog::log_end_in;
 use crate::archive::error::split_damage;
-use crate::archive::objects::{ENDS, EPOCHS, numbers_in};
+use crate::archive::objects::{BASES, ENDS, EPOCHS, PROBES, numbers_in};
 use crate::archive::{Archive, ArchiveError, ArchiveStore, ObjectInfo};
 
 /// For a few small requests to each timeline.
@@ -32,8 +31,10 @@ pub struct RelatedTimeline {
     pub peer_urls: Vec<String>,
     /// `None` if it has no whole base.
     pub base_unix_ms: Option<u64>,
-    /// See [`Archive::last_log_end`].
-    pub last_log_end: Option<ObjectInfo>,
+    /// Of its oldest base.
+    first_unix_ms: Option<u64>,
+    /// See [`Archive::last_sign_of_life`].
+    pub last_sign_of_life: Option<ObjectInfo>,
     pub replaced_by: Option<ClusterReplacement>,
     /// The timeline from which it was restored; empty if there is none.
     parent: String,
@@ -41,8 +42,10 @@ pub struct RelatedTimeline {
 
 impl RelatedTimeline {
     async fn read(archive: Archive) -> Result<Self, ArchiveError> {
-        let base = match archive.list_bases().await?.pop() {
-            Some((_, key)) => split_damage(archive.get_base(&key).await)?.ok(),
+        let bases = archive.list_bases().await?;
+        let first_unix_ms = bases.first().and_then(|(_, key)| numbers_in(key, BASES)).map(|[_, created]| created);
+        let base = match bases.last() {
+            Some((_, key)) => split_damage(archive.get_base(key).await)?.ok(),
             None => None,
         };
         let base_unix_ms = base.as_ref().map(|base| base.info.created_unix_ms);
@@ -53,26 +56,29 @@ impl RelatedTimeline {
             history_id,
             peer_urls: cluster.members.iter().filter_map(|it| Some(it.split_once('=')?.1.to_owned())).collect(),
             base_unix_ms,
-            last_log_end: archive.last_log_end().await?,
+            first_unix_ms,
+            last_sign_of_life: archive.last_sign_of_life().await?,
             replaced_by: archive.find_replacement().await?,
             parent: cluster.parent_timeline,
             archive,
         })
     }
 
+    /// Restores from before feature level 6 have left no mark. One that has run beside its source is a copy.
     fn is_followed_by(&self, other: &Self) -> bool {
-        other.parent == self.archive.timeline()
-            || self.replaced_by.as_ref().is_some_and(|by| by.cluster_id == other.cluster_id)
+        let is_marked = self.replaced_by.as_ref().is_some_and(|by| by.cluster_id == other.cluster_id);
+        let has_ended_before = self.last_upload_unix_ms() <= other.first_unix_ms;
+        is_marked || (other.parent == self.archive.timeline() && has_ended_before)
     }
 
     /// When its cluster last uploaded, as far as a listing shows.
     pub fn last_upload_unix_ms(&self) -> Option<u64> {
-        self.last_log_end.as_ref().map(|object| object.modified_unix_ms).max(self.base_unix_ms)
+        self.last_sign_of_life.as_ref().map(|object| object.modified_unix_ms).max(self.base_unix_ms)
     }
 }
 
 impl Archive {
-    /// The timeline of a backup's cluster, those from which it was restored, and those that were restored from any of
+    /// The timeline of a backup's cluster, those that it has followed, and those that have followed any of
     /// them. A timeline with one of the backup's peer URLs counts too, because not every backup records its history.
     pub async fn related(store: &ArchiveStore, origin: &BackupOrigin) -> Result<Vec<RelatedTimeline>, ArchiveError> {
         let reading = async {
@@ -99,9 +105,21 @@ impl Archive {
         Ok(BackupOrigin { history_id, peer_urls, ..BackupOrigin::default() })
     }
 
-    /// A cluster with a quorum writes a new one every [`crate::archive::LOG_END_INTERVAL`], also while it is idle.
-    pub async fn last_log_end(&self) -> Result<Option<ObjectInfo>, ArchiveError> {
-        Ok(self.list(ENDS).await?.into_iter().max_by_key(|object| log_end_in(&object.key)))
+    /// A cluster with a quorum writes a new one every [`crate::archive::LOG_END_INTERVAL`], also while it is idle: a
+    /// record of the log's end, or else a probe.
+    pub async fn last_sign_of_life(&self) -> Result<Option<ObjectInfo>, ArchiveError> {
+        let (ends, probes) = try_join(self.list(ENDS), self.list(PROBES)).await?;
+        Ok(ends.into_iter().chain(probes).max_by_key(|object| (object.modified_unix_ms, object.key.clone())))
+    }
+
+    /// Writes a probe, and returns its key. Deletes the `previous` one if it can; retention deletes the others.
+    pub async fn put_sign_of_life(&self, previous: Option<String>) -> Result<String, ArchiveError> {
+        let empty = LogEnd { timeline: self.timeline().to_owned(), ..LogEnd::default() };
+        let key = self.put_message(PROBES, &[rt::wall_unix_ms()], empty).await?;
+        if let Some(previous) = previous.filter(|previous| *previous != key) {
+            let _left_to_retention = self.delete(&previous).await;
+        }
+        Ok(key)
     }
 
     /// The cluster that has replaced this timeline. Of several, the last one.

@@ -72,13 +72,14 @@ impl Creation<'_> {
         };
         let (cluster, summary) = state.write(self.io, self.progress).await.map_err(describe)?;
         check_complete(&summary)?;
+        let is_copy = predecessors.as_ref().is_some_and(Predecessors::is_empty);
         if let Some(predecessors) = predecessors {
             self.progress.begin("stopping the old cluster", 0);
             predecessors.replace(cluster, self.dialer, confirmation).await.map_err(|error| error.to_string())?;
         }
         let problems = summary.problems.iter().map(|problem| format!("archive damaged: {problem}"));
         let warnings = problems.chain(summary.warnings).chain(warnings).collect();
-        Ok(Created { cluster_id: cluster.0, point: summary.point, warnings })
+        Ok(Created { cluster_id: cluster.0, point: summary.point, warnings, is_copy })
     }
 
     fn cluster(&self) -> NewCluster {

@@ -93,9 +93,9 @@ pub async fn answer(
     };
     let is_created = matches!(result, Ok(InitResult::Created(_)));
     match &result {
-        Ok(InitResult::Created(Created { cluster_id, point, warnings })) => {
+        Ok(InitResult::Created(Created { cluster_id, point, warnings, is_copy })) => {
             let cluster_id = ClusterId(*cluster_id);
-            tracing::info!(event = "membership", %cluster_id, restored = point, ?warnings, "cluster created");
+            tracing::info!(event = "membership", %cluster_id, restored = point, is_copy, ?warnings, "cluster created");
         }
         Ok(_) => {}
         Err(reason) => {

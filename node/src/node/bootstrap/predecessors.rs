@@ -117,6 +117,10 @@ impl Predecessors {
         Ok(Some((old, obstacle)))
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.history_ids.is_empty() && self.timelines.is_empty()
+    }
+
     pub fn history_ids(&self) -> Vec<u64> {
         self.history_ids.iter().copied().collect()
     }
@@ -176,8 +180,9 @@ impl Predecessors {
         let may_be_alive = observed.iter().any(|timeline| timeline.last_upload_unix_ms().is_none_or(is_recent));
         loop {
             let is_last = !may_be_alive || rt::elapsed_since(self.found_at) >= OBSERVATION_TIME;
-            let ends = try_join_all(observed.iter().map(|timeline| timeline.archive.last_log_end())).await?;
-            if let Some((timeline, _)) = observed.iter().zip(ends).find(|(found, end)| found.last_log_end != *end) {
+            let signs = try_join_all(observed.iter().map(|timeline| timeline.archive.last_sign_of_life())).await?;
+            let changed = observed.iter().zip(signs).find(|(found, sign)| found.last_sign_of_life != *sign);
+            if let Some((timeline, _)) = changed {
                 return Ok(Some(format!("{} uploads to this archive", ClusterId(timeline.cluster_id))));
             }
             if is_last {

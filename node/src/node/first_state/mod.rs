@@ -23,7 +23,7 @@ mod revisions;
 mod secondary;
 mod users;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use holdfast_base::rt;
@@ -101,14 +101,18 @@ enum Role {
     Secondary(Box<Replication>),
 }
 
+fn workspace_in(data_dir: &Path, io: &Io) -> Workspace {
+    let (disk, engines) = (Arc::clone(&io.disk), Arc::clone(&io.engines));
+    Workspace { disk, engines, dir: data_dir.join(WORKSPACE), reserved_bytes: 0 }
+}
+
 impl FirstState {
     /// Creates the data directories, and returns the id of their cluster. After an error, none is left.
     pub async fn write(self, io: &Io, progress: &Progress) -> Result<(ClusterId, FirstStateSummary), FirstStateError> {
         let (state, own_io) = (Arc::new(self), io.clone());
         let creating = Arc::clone(&state);
         let mut dirs = blocking(move || creating.create_dirs(&own_io)).await?;
-        let (disk, engines) = (Arc::clone(&io.disk), Arc::clone(&io.engines));
-        let workspace = Workspace { disk, engines, dir: state.data_dirs[0].1.join(WORKSPACE), reserved_bytes: 0 };
+        let workspace = workspace_in(&state.data_dirs[0].1, io);
         let loaded = match &state.source {
             Source::Empty => load_empty(&workspace).await?,
             Source::Backup(restore) => Box::pin(restore.load(state.feature_level, &workspace, progress)).await?,

@@ -3,15 +3,13 @@
 //! A backup is older than its cluster's last state. A restore must not make a second primary, nor bring back deleted
 //! users and old passwords, unless the operator chooses that.
 
-use std::sync::Arc;
-
 use holdfast_proto::log::migration_change::Users;
 use holdfast_proto::peer::BackupOrigin;
 use holdfast_proto::v1::RestoreTarget;
 use holdfast_store::state;
 use holdfast_store::storage::Engine;
 
-use super::{FirstStateError, WORKSPACE, users};
+use super::{FirstStateError, users, workspace_in};
 use crate::archive::{Archive, ArchiveError, ArchiveStore, Progress, RelatedTimeline, Workspace};
 use crate::node::io::Io;
 use crate::node::settings::Settings;
@@ -122,8 +120,7 @@ impl DeferredChecks {
         let Some(archive) = settings.archive.as_ref().filter(|_| self.users.is_some() || !self.is_new_primary) else {
             return Ok(());
         };
-        let (disk, engines) = (Arc::clone(&io.disk), Arc::clone(&io.engines));
-        let workspace = Workspace { disk, engines, dir: settings.data_dir.join(WORKSPACE), reserved_bytes: 0 };
+        let workspace = workspace_in(&settings.data_dir, io);
         // An earlier start may have been killed here.
         workspace.clear(None).await?;
         let store = io.open_archive(&archive.location);

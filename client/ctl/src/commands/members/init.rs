@@ -31,6 +31,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Members of earlier versions would ignore root's password.
 const ROOT_PASSWORD_FEATURE_LEVEL: u32 = 6;
+const COPY_NOTE: &str = "Note: this is a copy, which does not stop the cluster of the backup; a replacement has the \
+                         --archive-url of that cluster, or one of its peer URLs";
 pub(super) const ROOT: &str = "root";
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -330,8 +332,11 @@ async fn create(
             never = show_progress(&client, &url) => never,
         };
         match answer.map(|answer| answer.result) {
-            Ok(Some(InitResult::Created(Created { cluster_id, point, warnings }))) => {
+            Ok(Some(InitResult::Created(Created { cluster_id, point, warnings, is_copy }))) => {
                 warnings.iter().for_each(|warning| warn(&format!("WARNING: {warning}")));
+                if is_copy {
+                    warn(COPY_NOTE);
+                }
                 let is_secondary = args.follow.is_some();
                 return Ok(Attempt::Done(Initialized { cluster_id, is_new: true, point, is_secondary }));
             }

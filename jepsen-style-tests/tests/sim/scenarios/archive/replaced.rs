@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use holdfast_base::env::CrashPolicy;
+use holdfast_client::Switch;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::archive::{ArchiveCopy, settings};
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, StoreFaults, Trace, members};
@@ -13,6 +14,7 @@ use madsim::time::{Instant, sleep};
 
 use crate::scenarios::basic::{Acked, put_many, read};
 use crate::scenarios::changes::wait_for;
+use crate::scenarios::client::{client_of, on_client};
 use crate::scenarios::joining::{TEN_YEARS_MS, wait_for_voters};
 use crate::under_many_seeds;
 
@@ -68,10 +70,15 @@ async fn stay_stopped(cluster: &SimCluster, nodes: &[NodeIndex]) {
     }
 }
 
-/// A restore with the same archive waits while the old cluster uploads. Afterwards the old members stop at their start,
-/// or as soon as they reach the archive.
+/// A restore with the same archive waits while the old cluster runs, also if its uploads are switched off. Afterwards
+/// the old members stop at their start, or as soon as they reach the archive.
 pub async fn replaced_through_archive(trace: Trace) {
     let (cluster, acked) = archived_cluster(&trace).await;
+    if thread_rng().gen_bool(0.5) {
+        let client = client_of(&cluster, A_WHILE);
+        let switch_off = async move { client.switch_off(Switch::ArchiveUploads, "eve", "a test").await };
+        on_client(&cluster, switch_off).await.expect("a switch");
+    }
     let new = cluster.join("a");
     cluster.isolate(new);
     keep_restoring(&cluster, new);

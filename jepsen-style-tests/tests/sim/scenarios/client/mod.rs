@@ -38,13 +38,13 @@ impl Connector for SimConnector {
     }
 }
 
-fn client_of(cluster: &SimCluster, request_timeout: Duration) -> Client {
+pub fn client_of(cluster: &SimCluster, request_timeout: Duration) -> Client {
     let addresses = (0..cluster.len()).map(|index| index.to_string());
     let options = Options { request_timeout, ..Options::default() };
     Client::with_connector(addresses, options, Arc::new(SimConnector)).expect("valid options")
 }
 
-async fn on_client<T: Send + 'static>(cluster: &SimCluster, call: impl Future<Output = T> + Send + 'static) -> T {
+pub async fn on_client<T: Send + 'static>(cluster: &SimCluster, call: impl Future<Output = T> + Send + 'static) -> T {
     cluster.client().spawn(call).await.expect("the client runs")
 }
 
