@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use jiff::ZonedDateTime;
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
 
 use crate::text::{TimeError, exact_utc_text, parse_past_time_at};
 use crate::v1::restore_target::Point;
@@ -39,6 +40,15 @@ impl RestoreTarget {
     /// What is wrong, and the accepted forms.
     pub fn parse(text: &str) -> Result<Self, String> {
         Self::parse_at(text, &ZonedDateTime::now())
+    }
+
+    /// Like [`Self::parse`], but a time without an offset is in UTC, and the present is given.
+    ///
+    /// # Errors
+    /// What is wrong, and the accepted forms.
+    pub fn parse_in_utc(text: &str, now_unix_ms: u64) -> Result<Self, String> {
+        let now = Timestamp::from_millisecond(now_unix_ms.cast_signed()).map_err(|error| error.to_string())?;
+        Self::parse_at(text, &now.to_zoned_datetime(TimeZone::UTC))
     }
 
     fn parse_at(text: &str, now: &ZonedDateTime) -> Result<Self, String> {
