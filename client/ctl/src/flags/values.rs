@@ -1,9 +1,11 @@
-//! Arguments that several commands take: keys, ranges of keys, and IDs.
+//! Arguments that several commands take: keys, ranges of keys, IDs and durations.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
+use std::time::Duration;
 
 use clap::Args;
+use holdfast_proto::text::parse_duration;
 
 use crate::failure::Failure;
 
@@ -88,6 +90,19 @@ impl ConsistencyArgs {
 /// The bytes of an argument.
 pub(crate) fn bytes(argument: OsString) -> Vec<u8> {
     argument.into_vec()
+}
+
+pub(crate) fn positive_duration(text: &str) -> Result<Duration, String> {
+    Some(parse_duration(text)?).filter(|duration| !duration.is_zero()).ok_or_else(|| "expected more than 0".to_owned())
+}
+
+/// Rounded up to whole seconds, as leases have them. A bare number is seconds, which the server checks, as in etcdctl.
+pub(crate) fn ttl_s(text: &str) -> Result<i64, String> {
+    text.trim().parse().or_else(|_| positive_duration(text).map(|ttl| seconds_up(ttl).cast_signed()))
+}
+
+pub(crate) fn seconds_up(duration: Duration) -> u64 {
+    duration.as_secs() + u64::from(duration.subsec_nanos() > 0)
 }
 
 /// Parses a lease ID in hexadecimal. A negative one has a sign, or is in two's complement, as it is printed.
