@@ -14,6 +14,7 @@ export interface Member {
     health?: string;
     lag_entries?: Int64;
     version?: string;
+    client_urls?: string[];
     space?: { state_bytes?: Int64; quota_bytes?: Int64; free_bytes?: Int64 };
 }
 
@@ -38,6 +39,15 @@ export interface ReplicatedCluster {
     archive_url?: string;
 }
 
+export interface Secondary {
+    cluster?: ReplicatedCluster;
+    reported_unix_ms?: Int64;
+    lag_ms?: Int64;
+    delay_ms?: Int64;
+    revision?: Int64;
+    problem?: string;
+}
+
 export interface Replication {
     /** Absent on a primary. */
     role?: "SECONDARY" | "SUPERSEDED";
@@ -48,6 +58,7 @@ export interface Replication {
     lag_ms?: Int64;
     lag_revisions?: Int64;
     is_seeding?: boolean;
+    secondaries?: Secondary[];
     comparison?: { unix_ms?: Int64; revision?: Int64; is_equal?: boolean };
 }
 
@@ -68,6 +79,9 @@ export interface Topology {
     replication?: Replication;
     migration_phase?: string;
     is_migration_stalled?: boolean;
+    history_without_archive?: HistoryStart;
+    user?: string;
+    switched_off?: "SWITCHED_OFF_SOME_WRITES" | "SWITCHED_OFF_ALL_WRITES" | "SWITCHED_OFF_ALL_WRITES_AND_READS";
 }
 
 export interface Sample {
@@ -145,12 +159,15 @@ export interface Backup {
 const TIMEOUT_MS = 7000;
 const STREAMS = ["holdfast/backup/list"];
 const TOKEN = "holdfast-token";
+const INVALID_ARGUMENT = 3;
+const DEADLINE_EXCEEDED = 4;
 const PERMISSION_DENIED = 7;
 const OUT_OF_RANGE = 11;
+const UNAVAILABLE = 14;
 const UNAUTHENTICATED = 16;
 
 export class ApiError extends Error {
-    /** `code` is a gRPC code. It is absent if the member did not answer. */
+    /** `code` is a gRPC code. It is absent if the member's API did not answer. */
     constructor(
         message: string,
         readonly code?: number,
@@ -170,6 +187,15 @@ export class ApiError extends Error {
     get isOutOfRange() {
         return this.code === OUT_OF_RANGE;
     }
+
+    get isInvalid() {
+        return this.code === INVALID_ARGUMENT && !this.needsLogin;
+    }
+
+    /** The member has answered, but could not do the work in time, as without a quorum. */
+    get isUnavailable() {
+        return this.code === DEADLINE_EXCEEDED || this.code === UNAVAILABLE;
+    }
 }
 
 interface CallOptions {
@@ -178,25 +204,37 @@ interface CallOptions {
     timeoutMs?: number;
 }
 
-/** Of a stream, returns the last message. */
-export async function call<Answer>(path: string, request: object = {}, options: CallOptions = {}): Promise<Answer> {
-    const token = sessionStorage.getItem(TOKEN);
-    const headers = { ...options.metadata, ...(token && { authorization: token }) };
+/** A relative `url` also works behind a proxy that adds a prefix. Of a stream, returns the last message. */
+async function fetchJson(url: string, init: RequestInit, options: CallOptions) {
     const timeout = AbortSignal.timeout(options.timeoutMs ?? TIMEOUT_MS);
     const signal = AbortSignal.any([timeout, options.signal ?? timeout]);
-    let response, answer;
+    let response, lines, answer;
     try {
-        // A relative path also works behind a proxy that adds a prefix.
-        response = await fetch(`v3/${path}`, { method: "POST", body: JSON.stringify(request), headers, signal });
-        const lines = (await response.text()).trimEnd();
+        response = await fetch(url, { ...init, signal });
+        lines = (await response.text()).trimEnd();
         answer = JSON.parse(lines.slice(lines.lastIndexOf("\n") + 1));
     } catch {
-        throw new ApiError("the member does not answer");
+        // The rules for origins and host names reject a request in plain text.
+        const isText = response?.headers.get("content-type")?.startsWith("text/plain");
+        throw new ApiError((isText && lines) || "the member does not answer");
     }
     const error = answer.error?.message ? answer.error : response.ok ? undefined : answer;
     if (error) throw new ApiError(error.message ?? response.statusText, error.code);
+    return answer;
+}
+
+export async function call<Answer>(path: string, request: object = {}, options: CallOptions = {}): Promise<Answer> {
+    const token = sessionStorage.getItem(TOKEN);
+    const headers = { ...options.metadata, ...(token && { authorization: token }) };
+    const answer = await fetchJson(`v3/${path}`, { method: "POST", body: JSON.stringify(request), headers }, options);
     return STREAMS.includes(path) ? answer.result : answer;
 }
+
+export type Point = { revision: Int64 } | { unix_ms: number };
+
+/** The member parses a time or a revision, so that the console accepts what holdfastctl does. */
+export const parsePoint = (text: string, signal: AbortSignal): Promise<Point> =>
+    fetchJson("console/point", { method: "POST", body: text }, { signal });
 
 /** Keeps the token until the tab is closed, and never keeps the password. */
 export async function logIn(name: string, password: string) {

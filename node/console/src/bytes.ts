@@ -8,7 +8,16 @@ const ARGUMENT_BYTES_MAX = 1024;
 const HEX_ROW_BYTES = 16;
 const JSON_DEPTH_MAX = 16;
 /** Characters that are invisible, or change the direction of the text. */
-const INVISIBLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
+const INVISIBLE = /[\p{Cc}\p{Zl}\p{Zp}]|(?=\p{Default_Ignorable_Code_Point})\p{Cf}/u;
+/** Emoji, and scripts such as Arabic and Devanagari. In the scripts left out, a joiner only disguises a name. */
+const JOINABLE = /(?![\p{ASCII}\p{sc=Latin}\p{sc=Greek}\p{sc=Cyrillic}])[\p{L}\p{M}\p{N}\p{Emoji}]/u;
+/** The two joiners, and the marks that give punctuation a direction. */
+const JOINER = /[\u200c-\u200f\u061c]/u;
+/** The flag of a region, such as Scotland. */
+const FLAG = /\u{1f3f4}[\u{e0020}-\u{e007e}]{1,6}\u{e007f}/u;
+/** The invisible characters that are part of a spelling. */
+const SPELLING = `${FLAG.source}|${JOINER.source}(?:(?<=${JOINABLE.source}.)|(?=${JOINABLE.source}))`;
+const SPELLING_OR_INVISIBLE = new RegExp(`(${SPELLING})|${INVISIBLE.source}`, "gu");
 
 export const fromBase64 = (field?: string): Bytes => atob(field ?? "");
 
@@ -30,9 +39,11 @@ export function toText(bytes: Bytes, bytesMax = bytes.length) {
     }
 }
 
-/** Shows invisible characters as `\xNN`, except those in `kept`. */
+/** Shows invisible characters as `\xNN`, except those in `kept`, and those that are part of the spelling. */
 export const printable = (text: string, kept = "") =>
-    text.replace(INVISIBLE, (character) => (kept.includes(character) ? character : escapeBytes(fromText(character))));
+    text.replace(SPELLING_OR_INVISIBLE, (found, spelling) =>
+        spelling || kept.includes(found) ? found : escapeBytes(fromText(found)),
+    );
 
 /** A key or a prefix, on one line. */
 export function nameText(name: Bytes, bytesMax = NAME_BYTES_MAX) {

@@ -23,7 +23,13 @@ export interface HistoryStart {
     unix_s?: Int64;
 }
 
+export interface FoundRevision {
+    revision: Int64;
+    start?: HistoryStart;
+}
+
 export interface Listing {
+    revision?: Int64;
     entries?: { name?: Base64; is_prefix?: boolean; keys?: Int64; version?: KeyVersion }[];
     next_key?: Base64;
     is_partial?: boolean;
@@ -36,6 +42,7 @@ export interface KeyUsage {
     bytes?: Int64;
     history_bytes?: Int64;
     last_author?: Author;
+    deletion_author?: Author;
 }
 
 export interface Usage {
@@ -46,6 +53,7 @@ export interface Usage {
 }
 
 export interface History {
+    header?: { revision?: Int64 };
     versions?: KeyVersion[];
     more?: boolean;
     start?: HistoryStart;

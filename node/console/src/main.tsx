@@ -7,7 +7,7 @@ import { fromText } from "./bytes";
 import { Journal } from "./events";
 import { count, nameOf, time } from "./format";
 import { Login } from "./login";
-import { Problems, Verdict, verdict } from "./overview";
+import { canRead, Problems, Verdict, verdict } from "./overview";
 import { ChangesPage } from "./pages/changes";
 import { DocPage } from "./pages/docs";
 import { KeyPage } from "./pages/key";
@@ -15,11 +15,11 @@ import { KeysPage } from "./pages/keys";
 import { LoadPage } from "./pages/load";
 import { LocksPage } from "./pages/locks";
 import { StoragePage } from "./pages/storage";
-import { Empty } from "./parts";
-import { OnLoginNeeded, type Polled, usePoll } from "./poll";
+import { Empty, User } from "./parts";
+import { OnLoginNeeded, type Polled, usePoll, Visit } from "./poll";
 import { Protection } from "./protection";
-import { Replication } from "./replication";
-import { entryLink, link, type Params, useRoute } from "./route";
+import { Replication, SecondaryNote } from "./replication";
+import { entryLink, go, link, type Params, useRoute } from "./route";
 import { Charts, PERIOD_S } from "./traffic";
 import { Zones } from "./zones";
 
@@ -58,9 +58,9 @@ function DataPage({ page, params, topology }: { page: string; params: Params; to
         case "keys":
             return <KeysPage params={params} />;
         case "key":
-            return <KeyPage key={params.name} params={params} />;
+            return <KeyPage key={params.name} params={params} topology={topology} />;
         case "changes":
-            return <ChangesPage key={params.prefix} params={params} />;
+            return <ChangesPage key={params.prefix} params={params} topology={topology} />;
         case "load":
             return <LoadPage params={params} />;
         case "locks":
@@ -72,22 +72,39 @@ function DataPage({ page, params, topology }: { page: string; params: Params; to
     }
 }
 
-const Unknown = ({ polled: { error, answeredAt } }: { polled: Polled<Topology> }) => (
-    <section id="unknown" class="card verdict bad" role="alert">
-        <h2>The state is unknown: {error?.message}</h2>
-        <p>
-            Open the console of another member, or run <code>holdfastctl status</code>.
-            {answeredAt && ` What follows is from ${time(answeredAt)} UTC.`}
-        </p>
-    </section>
-);
+/** The current page on each other member that serves it. */
+function otherConsoles({ members = [], header }: Topology) {
+    const others = members.filter(({ id, member_role }) => id !== header?.member_id && member_role !== "WITNESS");
+    const consoles = others.flatMap((member) => {
+        const urls = member.client_urls?.filter((url) => /^https?:\/\//.test(url)) ?? [];
+        const url = urls.find((url) => url.startsWith(location.protocol)) ?? urls[0];
+        return url ? [{ name: nameOf(member), href: `${url.replace(/\/$/, "")}/console${location.hash}` }] : [];
+    });
+    return consoles.sort((a, b) => a.name.localeCompare(b.name));
+}
+
+function Unknown({ polled: { error, answer, answeredAt } }: { polled: Polled<Topology> }) {
+    const links = otherConsoles(answer ?? {}).map(({ name, href }, index) => [
+        index ? ", " : ": ",
+        <a href={href}>{name}</a>,
+    ]);
+    return (
+        <section id="unknown" class="card verdict bad" role="alert">
+            <h2>The state is unknown: {error?.message}</h2>
+            <p>
+                Open the console of another member{links}. Or run <code>holdfastctl status</code>.
+                {answeredAt && ` What follows is from ${time(answeredAt)}.`}
+            </p>
+        </section>
+    );
+}
 
 function Search() {
     const submit = (event: SubmitEvent) => {
         event.preventDefault();
         const form = event.currentTarget as HTMLFormElement;
         const name = fromText(String(new FormData(form).get("name")));
-        location.hash = entryLink(name, !name || name.endsWith("/"));
+        go(entryLink(name, !name || name.endsWith("/")));
         form.reset();
     };
     const label = "Go to a key or prefix";
@@ -98,7 +115,14 @@ function Search() {
     );
 }
 
-function Header({ section, topology, restart }: { section?: string; topology?: Topology; restart: () => void }) {
+interface HeaderProps {
+    section?: string;
+    topology?: Topology;
+    user?: string;
+    restart: () => void;
+}
+
+function Header({ section, topology, user, restart }: HeaderProps) {
     const own = topology?.members?.find(({ id }) => id === topology.header?.member_id);
     const [tone, text] = topology ? verdict(topology) : [];
     return (
@@ -113,7 +137,12 @@ function Header({ section, topology, restart }: { section?: string; topology?: T
                 <span class="note end">
                     {own && `as seen by ${nameOf(own)}, revision ${count(topology?.header?.revision)}`}
                 </span>
-                {isLoggedIn() && <button onClick={() => (logOut(), restart())}>Log out</button>}
+                {isLoggedIn() && (
+                    <span id="login" class="row">
+                        <User name={user} />
+                        <button onClick={() => (logOut(), restart())}>Log out</button>
+                    </span>
+                )}
             </div>
             <div class="navigation">
                 <nav>
@@ -130,7 +159,7 @@ function Header({ section, topology, restart }: { section?: string; topology?: T
 }
 
 function Page({ needsLogin, restart }: { needsLogin: boolean; restart: () => void }) {
-    const { page, params, anchor } = useRoute();
+    const { page, params, anchor, visit } = useRoute();
     const polled = usePoll<Topology>("holdfast/topology", 1000);
     const { error } = polled;
     const topology = error?.needsLogin ? undefined : polled.answer;
@@ -141,18 +170,26 @@ function Page({ needsLogin, restart }: { needsLogin: boolean; restart: () => voi
     const isDoc = page.startsWith("docs/");
     return (
         <>
-            <Header section={section} topology={current} restart={restart} />
+            <Header section={section} topology={current} user={topology?.user} restart={restart} />
             {error && !error.needsLogin && <Unknown polled={polled} />}
             <main class={error && !isDoc ? "outdated" : undefined}>
                 {isDoc ? (
                     <DocPage path={page} anchor={anchor} />
                 ) : page ? (
-                    topology && !needsLogin && <DataPage page={page} params={params} topology={topology} />
+                    topology &&
+                    !needsLogin && (
+                        <Visit.Provider value={visit}>
+                            {(section === "Keys" || section === "Locks") && (
+                                <SecondaryNote status={topology.replication} />
+                            )}
+                            <DataPage page={page} params={params} topology={topology} />
+                        </Visit.Provider>
+                    )
                 ) : (
                     topology && <Overview topology={topology} needsLogin={needsLogin} />
                 )}
             </main>
-            {needsLogin && !isDoc && <Login onLogin={restart} />}
+            {needsLogin && !isDoc && <Login hasLeader={!current || Boolean(canRead(current))} onLogin={restart} />}
         </>
     );
 }

@@ -1,7 +1,7 @@
 // What `holdfastctl status` prints: the verdict, and the problems.
 
 import type { Topology } from "./api";
-import { counted, duration, nameOf, number } from "./format";
+import { age, counted, nameOf, number } from "./format";
 import { DocLink, Facts, type Tone } from "./parts";
 
 export function verdict(topology: Topology): [Tone, string] {
@@ -11,9 +11,12 @@ export function verdict(topology: Topology): [Tone, string] {
     const [tone, text] = health(topology);
     const { label, isBlocked, isCopying } = migration(topology);
     if (isBlocked && tone !== "bad") return [isCopying ? "warn" : "bad", `${label}: writes are rejected`];
+    if (isSwitchedOff(topology) && tone !== "bad" && !role) return ["bad", "Writes are switched off"];
     if (label) return [tone, `${label} · ${text}`];
     return [tone, role ? `Secondary · ${text}` : text];
 }
+
+const isSwitchedOff = ({ switched_off }: Topology) => switched_off && switched_off !== "SWITCHED_OFF_SOME_WRITES";
 
 /** What a migration keeps the cluster from serving. The label is absent unless one is open. */
 function migration({ migration_phase, is_migration_stalled }: Topology) {
@@ -59,7 +62,7 @@ function survives(topology: Topology) {
 /** Whether enough voters run, but one of them lacks space or entries. */
 const waitsForVoter = (topology: Topology) => topology.has_read_quorum !== undefined;
 
-const canRead = ({ availability, has_read_quorum }: Topology) =>
+export const canRead = ({ availability, has_read_quorum }: Topology) =>
     availability === "AVAILABLE" || availability === "READ_ONLY" || has_read_quorum;
 
 /** A member keeps the role of leader for a while after it has lost its quorum, or has stopped. It leads no longer. */
@@ -71,9 +74,16 @@ export function Verdict({ topology }: { topology: Topology }) {
     const leader = leaderOf(topology);
     const { role, is_seeding } = topology.replication ?? {};
     const { isBlocked, hidesKeys } = migration(topology);
+    const canWrite = topology.availability === "AVAILABLE" && !role && !isBlocked && !isSwitchedOff(topology);
+    const hasMoved = topology.switched_off === "SWITCHED_OFF_ALL_WRITES_AND_READS";
     const facts = {
-        Writes: topology.availability === "AVAILABLE" && !role && !isBlocked ? "yes" : "no",
-        Reads: is_seeding || hidesKeys ? "no" : canRead(topology) && !role && !isBlocked ? "yes" : "serializable only",
+        Writes: canWrite ? (topology.switched_off ? "some are switched off" : "yes") : "no",
+        Reads:
+            is_seeding || hidesKeys || hasMoved
+                ? "no"
+                : canRead(topology) && !role && !isBlocked
+                  ? "yes"
+                  : "serializable only",
         Voters: `${topology.voters_up ?? 0} of ${topology.voters} up, ${topology.quorum} needed`,
         Leader: leader ? nameOf(leader) : "none",
         Alarms: topology.alarms?.join(", ") ?? "none",
@@ -104,8 +114,7 @@ export function Problems({ topology: { problems, members } }: { topology: Topolo
                                 {place}: <code>{problem.command}</code>
                             </p>
                             <p class="note">
-                                {problem.age_ms &&
-                                    `For ${duration(Math.max(1000, number(problem.age_ms)))} or longer. `}
+                                {problem.age_ms && `For ${age(number(problem.age_ms))} or longer. `}
                                 See <DocLink doc={problem.doc} />
                             </p>
                         </li>

@@ -33,7 +33,8 @@ interface AnswerProps<A> {
 
 /** Shows an answer, or why there is none. An error hides the last answer, which may no longer be true. */
 export function Answer<A>({ of, loading = "Loading…", denied, children }: AnswerProps<A>) {
-    if (of.error?.isDenied) return <Empty>{denied ?? "Only users with the role root see this."}</Empty>;
+    if (of.error?.isDenied)
+        return <Empty>{denied ?? "Only users with the role holdfast:monitor or root see this."}</Empty>;
     if (of.error) return <Empty>Unknown: {of.error.message}.</Empty>;
     return of.answer ? <>{children(of.answer)}</> : <Empty>{loading}</Empty>;
 }
@@ -180,4 +181,4 @@ export function Who({ author }: { author?: Author }) {
 }
 
 export const Ago = ({ author }: { author?: Author }) =>
-    author ? <time title={`${time(number(author.unix_ms))} UTC`}>{ago(number(author.unix_ms))}</time> : <>–</>;
+    author ? <time title={time(number(author.unix_ms))}>{ago(number(author.unix_ms))}</time> : <>–</>;

@@ -12,12 +12,15 @@ export interface Polled<Answer> {
 /** Called when any call fails for lack of a login. */
 export const OnLoginNeeded = createContext(() => {});
 
+/** Changes whenever the reader requests a page, also the current one. */
+export const Visit = createContext(0);
+
 /**
- * Runs `load` whenever `id` changes, and cancels it when its answer is no longer needed. With an interval, repeats it
- * while the page is visible. Each call waits for the one before, so a slow member gets fewer.
+ * Runs `load` for each visit and whenever `id` changes, and cancels it when its answer is no longer needed. With an
+ * interval, repeats it while the page is visible. Each call waits for the one before, so a slow member gets fewer.
  */
 export function useAnswer<Answer>(id: unknown, load: (signal: AbortSignal) => Promise<Answer>, intervalMs?: number) {
-    const key = JSON.stringify(id);
+    const key = JSON.stringify([id, useContext(Visit)]);
     const [polled, setPolled] = useState<Polled<Answer> & { key?: string }>({});
     const onLoginNeeded = useContext(OnLoginNeeded);
     useEffect(() => {

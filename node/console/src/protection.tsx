@@ -34,7 +34,7 @@ function scrubResult(result: Scrub["result"]) {
     );
 }
 
-function archive({ url, is_restorable, revision, lag_ms, base }: Backup) {
+function archive({ url, is_restorable, revision, lag_ms, base, warnings }: Backup) {
     if (!url)
         return (
             <p class="note">
@@ -47,7 +47,7 @@ function archive({ url, is_restorable, revision, lag_ms, base }: Backup) {
         Lag: duration(number(lag_ms)),
         Base: base ? ago(number(base.created_unix_ms)) : "none",
     };
-    return <Facts facts={facts} />;
+    return [<Facts facts={facts} />, warnings?.map((warning) => <p class="note footer">{warning}</p>)];
 }
 
 function drill({ url, last_drill: drill }: Backup) {

@@ -1,8 +1,8 @@
 // What `holdfastctl replication status` prints: the role, the source, the lag and the last comparison.
 
-import type { ReplicatedCluster, Replication as Status } from "./api";
-import { ago, count, counted, duration, number } from "./format";
-import { Badge, Facts } from "./parts";
+import type { ReplicatedCluster, Replication as Status, Secondary } from "./api";
+import { age, ago, count, counted, duration, number } from "./format";
+import { Badge, type Column, Facts, Table } from "./parts";
 
 const nameOf = (cluster?: ReplicatedCluster) => `${cluster?.name ?? ""} (${BigInt(cluster?.id ?? 0).toString(16)})`;
 
@@ -28,6 +28,29 @@ function following({ primary, lag_ms, lag_revisions, delay_ms, comparison }: Sta
     };
 }
 
+const SECONDARY_COLUMNS: Column<Secondary>[] = [
+    { title: "Secondary", cell: ({ cluster }) => nameOf(cluster) },
+    { title: "Problem", class: "wide", cell: ({ problem }) => problem ?? "none" },
+    { title: "Lag", class: "number", cell: ({ lag_ms }) => duration(number(lag_ms)) },
+    { title: "Delay", class: "number", cell: ({ delay_ms }) => (delay_ms ? duration(number(delay_ms)) : "none") },
+    { title: "Revision", class: "number", cell: ({ revision }) => revision },
+    { title: "Reported", class: "number", cell: ({ reported_unix_ms }) => ago(number(reported_unix_ms)) },
+];
+
+/** For the pages that show keys, which may look current on a secondary. */
+export function SecondaryNote({ status }: { status?: Status }) {
+    if (!status?.role) return null;
+    const state =
+        status.role === "SECONDARY" && !status.successor
+            ? `It is up to ${age(number(status.lag_ms))} behind`
+            : "Its keys may be outdated";
+    return (
+        <p id="secondary" class="note notice">
+            This cluster is not the primary, and rejects writes. {state}.
+        </p>
+    );
+}
+
 export function Replication({ status }: { status?: Status }) {
     if (!status) return null;
     const isFollowing = status.role === "SECONDARY" && !status.successor;
@@ -38,6 +61,11 @@ export function Replication({ status }: { status?: Status }) {
                 <Facts
                     facts={{ Role: role(status), Epoch: count(status.epoch), ...(isFollowing && following(status)) }}
                 />
+                {status.secondaries && (
+                    <div class="footer">
+                        <Table rows={status.secondaries} columns={SECONDARY_COLUMNS} empty="" />
+                    </div>
+                )}
             </div>
         </section>
     );

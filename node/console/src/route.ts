@@ -17,15 +17,32 @@ export function link(page: string, params: Params = {}) {
 export const entryLink = (name: Bytes, isPrefix?: boolean) =>
     isPrefix ? link("keys", { prefix: name }) : link("key", { name });
 
+/** Also if `href` is the current address, for which the browser would do nothing. */
+export function go(href: string) {
+    const before = location.href;
+    location.hash = href;
+    if (location.href === before) dispatchEvent(new HashChangeEvent("hashchange"));
+}
+
+function revisit({ target }: MouseEvent) {
+    if ((target as Element).closest("a")?.href === location.href) go(location.hash);
+}
+
+/** `visit` counts the requests for a page, also those for the current one. */
 export function useRoute() {
-    const [hash, setHash] = useState(location.hash);
+    const [{ hash, visit }, setRoute] = useState({ hash: location.hash, visit: 0 });
     useEffect(() => {
-        const update = () => (setHash(location.hash), scrollTo(0, 0));
-        addEventListener("hashchange", update);
-        setHash(location.hash);
-        return () => removeEventListener("hashchange", update);
+        const update = (event?: HashChangeEvent) => {
+            setRoute(({ visit }) => ({ hash: location.hash, visit: visit + 1 }));
+            if (event?.oldURL !== event?.newURL) scrollTo(0, 0);
+        };
+        const listening = new AbortController();
+        addEventListener("hashchange", update, { signal: listening.signal });
+        addEventListener("click", revisit, { signal: listening.signal });
+        if (location.hash !== hash) update();
+        return () => listening.abort();
     }, []);
     const [, page = "", query = "", anchor = ""] = /^#\/([^?#]*)\??([^#]*)#?(.*)/.exec(hash) ?? [];
     const pairs = Array.from(query.matchAll(/(\w+)=([^&]*)/g), ([, name, value = ""]) => [name, decode(value)]);
-    return { page, params: Object.fromEntries(pairs) as Params, anchor };
+    return { page, params: Object.fromEntries(pairs) as Params, anchor, visit };
 }

@@ -1,6 +1,7 @@
 // What `holdfastctl history` prints: the versions of a key, with their authors.
 
 import { useState } from "preact/hooks";
+import type { Topology } from "../api";
 import { type Bytes, ctl, fromBase64 } from "../bytes";
 import { count, leaseId, number, size, time } from "../format";
 import type { History, KeyVersion } from "../inspect";
@@ -59,7 +60,14 @@ function Version({ version, previous, isShown }: { version: KeyVersion; previous
     );
 }
 
-function Versions({ history, params, isShown }: { history: History; params: Params; isShown: boolean }) {
+interface VersionsProps {
+    history: History;
+    params: Params;
+    isShown: boolean;
+    hasArchive: boolean;
+}
+
+function Versions({ history, params, isShown, hasArchive }: VersionsProps) {
     const { versions = [], more, start } = history;
     // The oldest revision is only the base of the last diff, and the next page begins with it.
     const newer = versions.filter(({ kv }) => kv.mod_revision !== versions.at(-1)?.kv.mod_revision);
@@ -74,8 +82,8 @@ function Versions({ history, params, isShown }: { history: History; params: Para
             {!versions.length && <Empty>The cluster has no version of this key.</Empty>}
             {!more && start?.compact_revision && (
                 <p class="note footer">
-                    History before revision {start.compact_revision} is compacted. The archive may have earlier
-                    versions.
+                    History before revision {start.compact_revision} is compacted.
+                    {hasArchive && " The archive may have earlier versions."}
                 </p>
             )}
             <Pages
@@ -86,18 +94,20 @@ function Versions({ history, params, isShown }: { history: History; params: Para
     );
 }
 
-function commands(name: Bytes, { start }: History, newest?: KeyVersion) {
-    const before = `--to 'revision ${number(newest?.kv.mod_revision) - 1}' --dry-run`;
+function commands(name: Bytes, { start }: History, hasArchive: boolean, newest?: KeyVersion) {
+    const previous = number(newest?.kv.mod_revision) - 1;
+    const canUndo = newest && !isCreation(newest) && previous >= number(start?.compact_revision);
     return {
         "Write a value from a file": ctl(newest?.kv.lease ? "put --ignore-lease" : "put", name, "< new-value"),
         "Preview an undo, of all keys with this prefix":
-            newest && !isCreation(newest) && ctl("restore --prefix=", name, before),
+            canUndo && ctl("restore --prefix=", name, `--to 'revision ${previous}' --dry-run`),
         "Delete the key": newest && !newest.is_deletion && ctl("del", name),
-        "Read versions in the archive": start?.compact_revision && ctl("history", name),
+        "Read versions in the archive": hasArchive && start?.compact_revision && ctl("history", name),
     };
 }
 
-export function KeyPage({ params }: { params: Params }) {
+export function KeyPage({ params, topology }: { params: Params; topology: Topology }) {
+    const hasArchive = !topology.history_without_archive;
     const { name = "", before } = params;
     const [isShown, setShown] = useState(false);
     const history = useScan<History>("holdfast/history", {
@@ -126,12 +136,21 @@ export function KeyPage({ params }: { params: Params }) {
                     )}
                 </section>
             )}
-            <Section id="history" title="History" note="newest first, in UTC">
+            <Section
+                id="history"
+                title="History"
+                note={
+                    history.answer &&
+                    `up to revision ${before ? number(before) - 1 : history.answer.header?.revision}, newest first`
+                }
+            >
                 <Answer of={history} denied="Your roles do not allow you to read this key.">
-                    {(history) => <Versions history={history} params={params} isShown={isShown} />}
+                    {(history) => (
+                        <Versions history={history} params={params} isShown={isShown} hasArchive={hasArchive} />
+                    )}
                 </Answer>
             </Section>
-            {history.answer && !before && <Commands commands={commands(name, history.answer, newest)} />}
+            {history.answer && !before && <Commands commands={commands(name, history.answer, hasArchive, newest)} />}
         </>
     );
 }

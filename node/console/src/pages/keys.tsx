@@ -54,18 +54,43 @@ function rowsByName({ entries = [] }: Listing, usage?: Usage): Row[] {
     });
 }
 
+const isDeleted = (row: Row) => row.isMeasured && !row.keys;
+
+/** Deleted keys take space until a compaction, so their row also names who has put them. */
+function Authors({ row }: { row: Row }) {
+    if (!isDeleted(row)) return row.last_author && <Who author={row.last_author} />;
+    return (
+        <>
+            <Who author={row.deletion_author} />
+            {row.last_author && (
+                <div class="note">
+                    last put by <Who author={row.last_author} />
+                </div>
+            )}
+        </>
+    );
+}
+
 const columns = (prefix: Bytes, total?: KeyUsage): Column<Row>[] => [
     {
         title: "Name",
         class: "wide",
         cell: (row) => <KeyLink name={fromBase64(row.name)} isPrefix={row.is_prefix} skipped={prefix.length} />,
     },
-    { title: "Keys", class: "number", cell: (row) => (row.is_prefix ? count(row.keys) : row.bytes ? 1 : "deleted") },
+    {
+        title: "Keys",
+        class: "number",
+        cell: (row) => (isDeleted(row) ? "deleted" : row.is_prefix ? count(row.keys) : 1),
+    },
     { title: "Size", class: "number", cell: (row) => (row.bytes ? size(row.bytes) : "–") },
     { title: "History", class: "number", cell: (row) => (row.history_bytes ? size(row.history_bytes) : "–") },
     { title: "Share", class: "bars", cell: (row) => row.isMeasured && <ShareBar usage={row} total={total} /> },
-    { title: "Last write", class: "number", cell: (row) => <Ago author={row.last_author} /> },
-    { title: "By", class: "double", cell: (row) => row.last_author && <Who author={row.last_author} /> },
+    {
+        title: "Last write",
+        class: "number",
+        cell: (row) => <Ago author={isDeleted(row) ? row.deletion_author : row.last_author} />,
+    },
+    { title: "By", class: "double", cell: (row) => <Authors row={row} /> },
 ];
 
 export function KeysPage({ params: { prefix = "", start, order } }: { params: Params }) {
@@ -114,7 +139,7 @@ export function KeysPage({ params: { prefix = "", start, order } }: { params: Pa
             <Section
                 id="level"
                 title="Contents"
-                note="pale bars are history"
+                note={listing.answer && `at revision ${listing.answer.revision}; pale bars are history`}
                 controls={<Tabs links={orders} current={order ? "By size" : "By name"} />}
             >
                 {order ? (

@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import type { Int64 } from "../api";
 import { fromBase64, fromText, nameText, toText } from "../bytes";
-import { count, counted, duration, leaseId, number } from "../format";
+import { age, count, counted, duration, leaseId, number } from "../format";
 import type { Lease, Leases, LockKey, LockQueue, Locks } from "../inspect";
 import {
     Ago,
@@ -21,7 +21,7 @@ import {
     Who,
 } from "../parts";
 import { usePoll } from "../poll";
-import { link, type Params } from "../route";
+import { go, link, type Params } from "../route";
 import { DENIED } from "./prefix";
 import { ValuesButton } from "./values";
 
@@ -29,7 +29,7 @@ const INTERVAL_MS = 5000;
 const LOCKS_MAX = 100;
 const PAGE_LEASES = 25;
 
-const age = ({ author, age_ms }: LockKey) => (author ? duration(Math.max(1000, number(age_ms))) : "unknown");
+const ageOf = ({ author, age_ms }: LockKey) => (author ? age(number(age_ms)) : "unknown");
 
 function remaining(seconds?: Int64) {
     if (seconds === undefined) return "unknown";
@@ -44,7 +44,7 @@ const LeaseLink = ({ id }: { id: Int64 }) => (
 
 const WAITER_COLUMNS: Column<LockKey>[] = [
     { title: "Waiter", cell: (waiter) => <Who author={waiter.author} /> },
-    { title: "Waits for", cell: age },
+    { title: "Waits for", cell: ageOf },
     { title: "Token", cell: (waiter) => waiter.token },
     { title: "Lease", class: "minor", cell: ({ lease }) => lease && <LeaseLink id={lease} /> },
 ];
@@ -54,7 +54,7 @@ function Lock({ lock, isShown }: { lock: LockQueue; isShown: boolean }) {
     const waiterCount = number(lock.waiter_count);
     const facts = {
         [lock.is_holder_foreign ? "Blocking key by" : "Holder"]: <Who author={holder.author} />,
-        Age: age(holder),
+        Age: ageOf(holder),
         Token: holder.token,
         Lease: holder.lease ? <LeaseLink id={holder.lease} /> : "none",
         "Expires in": holder.lease ? remaining(holder.remaining_s) : "never",
@@ -158,7 +158,7 @@ function AllLocks({ prefix }: { prefix: string }) {
     const filter = (event: SubmitEvent) => {
         event.preventDefault();
         const typed = String(new FormData(event.currentTarget as HTMLFormElement).get("prefix"));
-        location.hash = link("locks", { prefix: fromText(typed) });
+        go(link("locks", { prefix: fromText(typed) }));
     };
     const label = "Names that begin with";
     const controls = (

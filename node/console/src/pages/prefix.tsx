@@ -1,8 +1,8 @@
 // The parts that the pages of keys, of one key and of changes share.
 
-import { type Bytes, fromText, nameText } from "../bytes";
-import { time } from "../format";
-import { link } from "../route";
+import { type Bytes, fromText, nameText, toText } from "../bytes";
+import { clock, time } from "../format";
+import { go, link } from "../route";
 
 export const DENIED = "Your roles allow you to read none of these keys.";
 const CRUMBS_MAX = 12;
@@ -32,7 +32,7 @@ export function Breadcrumbs({ name, page = "keys", params = {} }: { name: Bytes;
 function withDate(since: string) {
     if (!/^\d\d?:\d\d(:\d\d)?$/.test(since)) return since;
     const padded = since.replace(/^\d:/, "0$&");
-    const isPast = padded <= time(Date.now()).slice(11);
+    const isPast = padded <= clock(Date.now());
     return `${time(Date.now() - (isPast ? 0 : 86_400e3)).slice(0, 10)} ${padded}`;
 }
 
@@ -40,13 +40,18 @@ export function SinceForm({ prefix, since }: { prefix: Bytes; since?: string }) 
     const submit = (event: SubmitEvent) => {
         event.preventDefault();
         const typed = String(new FormData(event.currentTarget as HTMLFormElement).get("since")).trim();
-        location.hash = link("changes", { prefix, since: fromText(withDate(typed || "5m")) });
+        go(link("changes", { prefix, since: fromText(withDate(typed || "5m")) }));
     };
     return (
         <form class="since" onSubmit={submit}>
             <label>
                 <span class="note">Changed since, in UTC</span>
-                <input key={since} name="since" defaultValue={since} placeholder="14:31, 5m or revision" />
+                <input
+                    key={since}
+                    name="since"
+                    defaultValue={toText(since ?? "")}
+                    placeholder="14:31, 5m or revision"
+                />
             </label>
             <button>Compare</button>
         </form>

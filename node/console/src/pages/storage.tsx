@@ -2,8 +2,8 @@
 
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
-import type { ArchiveListing, Backup, Base, Member, Topology } from "../api";
-import { ago, count, duration, nameOf, number, percent, size, time } from "../format";
+import type { ArchiveListing, Backup, Base, Int64, Member, Topology } from "../api";
+import { ago, count, duration, exactTime, nameOf, number, percent, size, time } from "../format";
 import { Answer, Badge, Bar, type Column, Commands, DocLink, Empty, Facts, Section, Table } from "../parts";
 import { usePoll, useScan } from "../poll";
 import { link } from "../route";
@@ -11,6 +11,7 @@ import { link } from "../route";
 /** As the alert HoldfastQuotaNearlyFull. */
 const QUOTA_WARNING_SHARE = 0.8;
 const BASES_MAX = 10;
+const PREVIEW_AGE_MS = 300_000;
 
 function Space({ member }: { member: Member }) {
     const { state_bytes, quota_bytes, free_bytes } = member.space ?? {};
@@ -53,17 +54,20 @@ interface Period {
 
 const SOURCES = { history: "Cluster's history", archive: "Archive", gap: "Gap in the archive" };
 
+/** A restore to a time has the writes before it. */
+const after = (writtenMs?: Int64) => number(writtenMs) + 1;
+
 /** The listing is loaded once, so the status extends its last range. */
 function periods(backup: Backup, { ranges = [] }: ArchiveListing, nowMs: number): Period[] {
     const { unix_s, compact_revision = "1" } = backup.history_start ?? {};
     const archived = ranges.flatMap((range, index): Period[] => {
         const next = ranges[index + 1];
         const isGrowing = !next && backup.is_restorable;
-        const toMs = isGrowing ? nowMs - number(backup.lag_ms) : number(range.last_unix_ms);
+        const toMs = isGrowing ? nowMs - number(backup.lag_ms) : after(range.last_unix_ms);
         const last = isGrowing ? backup.revision : range.last_revision;
         const revisions = last ? `${range.first_revision} to ${last}` : `from ${range.first_revision}`;
-        const gap: Period[] = next ? [{ kind: "gap", fromMs: toMs, toMs: number(next.first_unix_ms) }] : [];
-        return [{ kind: "archive", fromMs: number(range.first_unix_ms), toMs, revisions }, ...gap];
+        const gap: Period[] = next ? [{ kind: "gap", fromMs: toMs, toMs: after(next.first_unix_ms) }] : [];
+        return [{ kind: "archive", fromMs: after(range.first_unix_ms), toMs, revisions }, ...gap];
     });
     if (!unix_s) return archived;
     const revisions = `from ${compact_revision}`;
@@ -72,8 +76,8 @@ function periods(backup: Backup, { ranges = [] }: ArchiveListing, nowMs: number)
 
 const PERIOD_COLUMNS: Column<Period>[] = [
     { title: "Source", class: "wide", cell: ({ kind }) => <span class={`swatch ${kind}`}>{SOURCES[kind]}</span> },
-    { title: "From", class: "double", cell: ({ fromMs }) => time(fromMs) },
-    { title: "To", class: "double", cell: ({ toMs }) => time(toMs) },
+    { title: "From", class: "double", cell: ({ fromMs }) => exactTime(fromMs) },
+    { title: "To", class: "double", cell: ({ toMs }) => exactTime(toMs) },
     { title: "Length", class: "number", cell: ({ fromMs, toMs }) => duration(Math.max(0, toMs - fromMs)) },
     { title: "Revisions", class: "number", cell: ({ revisions }) => revisions ?? "not restorable" },
 ];
@@ -160,9 +164,13 @@ export function StoragePage({ topology }: { topology: Topology }) {
     const { answer, error, answeredAt: nowMs = 0 } = backup;
     // Of the visit, so that the command does not change while it is copied.
     const [revision] = useState(topology.header?.revision);
+    const startMs = number(answer?.history_start?.unix_s) * 1000;
+    const target = startMs < nowMs - PREVIEW_AGE_MS ? duration(PREVIEW_AGE_MS) : time(startMs);
     const commands = {
-        "Preview a restore": "holdfastctl restore --prefix '' --to 5m --dry-run",
-        "Discard the cluster's history": `holdfastctl compaction --physical ${revision}`,
+        "Preview a restore": startMs > 0 && `holdfastctl restore --all --to '${target}' --dry-run`,
+        "Discard the cluster's history":
+            number(revision) > number(answer?.history_start?.compact_revision) &&
+            `holdfastctl compaction --physical ${revision}`,
         "Return free space to the disks": "holdfastctl defrag --cluster",
     };
     return (
