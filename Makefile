@@ -234,6 +234,7 @@ console: ## build the console from node/console/src; needs Node.js
 	cd node/console && npm ci --ignore-scripts && npm run check && npm run build
 
 console-test: deps console ## test the console in Chromium; screenshots go to target/console
+	@.ci/deps --etcd
 	cargo build --workspace --bins
 	cd node/console && BIN=$(CURDIR)/$(bins) npm test
 

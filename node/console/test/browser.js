@@ -2,6 +2,7 @@
 //
 //   BIN=target/debug             directory with `holdfast` and `holdfastctl`
 //   CHROMIUM=/usr/bin/chromium
+//   ETCD=target/tools/etcd
 //   SCREENSHOTS=target/console   where the screenshots go
 
 import assert from "node:assert/strict";
@@ -45,3 +46,14 @@ export async function logIn(page, name, password) {
     await page.getByLabel("Password").fill(password);
     await page.getByRole("button", { name: "Log in" }).click();
 }
+
+export const click = (page, name) => page.getByRole("link", { name, exact: true }).first().click();
+export const showValues = (page) => page.getByRole("button", { name: "Show values" }).click();
+export const text = (page) => page.locator("body").innerText();
+
+export async function enter(page, label, typed) {
+    await page.getByLabel(label).fill(typed);
+    await page.keyboard.press("Enter");
+}
+
+export const search = (page, name) => enter(page, "Go to a key or prefix", name);

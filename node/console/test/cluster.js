@@ -1,4 +1,4 @@
-// Three members on free loopback ports, with an archive.
+// Members on free loopback ports, with an archive.
 
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -10,9 +10,8 @@ import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
 
 const BIN = resolve(process.env.BIN ?? "../../target/debug");
-const MEMBERS = [0, 1, 2];
 
-async function freeUrls(count) {
+export async function freeUrls(count) {
     const servers = Array.from({ length: count }, () => createServer().listen(0, "127.0.0.1"));
     await Promise.all(servers.map((server) => once(server, "listening")));
     const urls = servers.map((server) => `http://127.0.0.1:${server.address().port}`);
@@ -25,14 +24,33 @@ export class Cluster {
     processes = [];
     hasEnded = false;
 
-    static async start() {
-        const cluster = new Cluster();
-        mkdirSync(join(cluster.folder, "archive"));
-        const urls = await freeUrls(6);
-        [cluster.urls, cluster.peerUrls] = [urls.slice(0, 3), urls.slice(3)];
-        MEMBERS.forEach((member) => cluster.start(member));
+    /** Of each member, in addition to those of `start`. */
+    flags = {};
+    ctlFlags = [];
+
+    /** A cluster that runs, and has a key. */
+    static async start(size = 3) {
+        const cluster = await Cluster.plan(size);
+        cluster.startAll();
         await cluster.ctl("--command-timeout=60s", "put", "ready", "yes");
         return cluster;
+    }
+
+    /** A cluster whose URLs and flags can still be changed. */
+    static async plan(size) {
+        const cluster = new Cluster();
+        mkdirSync(cluster.archive);
+        const urls = await freeUrls(2 * size);
+        [cluster.urls, cluster.peerUrls] = [urls.slice(0, size), urls.slice(size)];
+        return cluster;
+    }
+
+    get archive() {
+        return join(this.folder, "archive");
+    }
+
+    startAll() {
+        this.urls.forEach((_, member) => this.start(member));
     }
 
     dataDir(member) {
@@ -49,9 +67,10 @@ export class Cluster {
             "listen-peer-urls": this.peerUrls[member],
             "initial-advertise-peer-urls": this.peerUrls[member],
             "initial-cluster": this.peerUrls.map((url, other) => `n${other + 1}=${url}`).join(","),
-            "archive-url": join(this.folder, "archive"),
+            "archive-url": this.archive,
+            ...this.flags,
         };
-        const args = Object.entries(flags).map(([name, value]) => `--${name}=${value}`);
+        const args = Object.entries(flags).flatMap(([name, value]) => (value ? `--${name}=${value}` : []));
         this.processes[member] = spawn(join(BIN, "holdfast"), ["serve", ...args], { stdio: "ignore" });
     }
 
@@ -61,9 +80,16 @@ export class Cluster {
     }
 
     ctl(...args) {
-        return promisify(execFile)(join(BIN, "holdfastctl"), [`--endpoints=${this.urls}`, ...args], {
+        return promisify(execFile)(join(BIN, "holdfastctl"), [`--endpoints=${this.urls}`, ...this.ctlFlags, ...args], {
             cwd: this.folder,
         });
+    }
+
+    /** Runs a command that the console shows, as a shell does. */
+    shell(command) {
+        const env = { ...process.env, PATH: `${BIN}:${process.env.PATH}`, HOLDFASTCTL_ENDPOINTS: `${this.urls}` };
+        // Not in UTC, as the console is.
+        return promisify(execFile)("bash", ["-c", command], { cwd: this.folder, env: { ...env, TZ: "EST5" } });
     }
 
     /** Calls the JSON API of n1. */
@@ -90,7 +116,7 @@ export class Cluster {
 
     async end() {
         this.hasEnded = true;
-        await Promise.all(MEMBERS.map((member) => this.stop(member)));
+        await Promise.all(this.processes.map((_, member) => this.stop(member)));
         rmSync(this.folder, { recursive: true });
     }
 }

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
-import { logIn, openUrl, PHONE, screenshot, shows } from "./browser.js";
+import { click, enter, logIn, openUrl, PHONE, screenshot, shows } from "./browser.js";
 import { Cluster } from "./cluster.js";
 
 let cluster;
@@ -93,12 +93,29 @@ test("last of three members serves the page", async (context) => {
     await screenshot(page, "no-quorum");
     await page.getByRole("link", { name: "Keys" }).click();
     await shows(page, "#level tr", "load/");
-    await page.goBack();
+    await enter(page, "Changed since", "5m");
+    await shows(page, "#changes", /Without a quorum.*Enter a revision/);
+    await enter(page, "Changed since", "1");
+    await shows(page, "#changes li", "load/");
+    await click(page, "Overview");
 
     await cluster.stop(0);
     await shows(page, "#unknown", "does not answer");
     [0, 1, 2].forEach((member) => cluster.start(member));
     await shows(page, "main:not(.outdated) #verdict", "Healthy");
+});
+
+test("page of a member that has died links to the same page of the others", async (context) => {
+    const page = await openUrl(context, `${cluster.urls[2]}/console#/key?name=ready`);
+    await shows(page, "#history li", "created");
+    await cluster.stop(2);
+    await shows(page, "#unknown", "another member: n1, n2.");
+    await screenshot(page, "dead-member");
+    await click(page, "n2");
+    await shows(page, "header", "as seen by n2");
+    await shows(page, "#history li", "created");
+    cluster.start(2);
+    await shows(page, "header .badge", "Healthy");
 });
 
 test("damage and its repair are shown", async (context) => {
@@ -129,11 +146,15 @@ test("authentication hides all data until a login", async (context) => {
 
     await logIn(page, "<i>guest</i>", "secret");
     await shows(page, "#verdict", "3 of 3 up");
-    await shows(page, "#events", "role root");
+    await shows(page, "header #login", "<i>guest</i>");
+    await shows(page, "#events", "role holdfast:monitor");
     await page.getByRole("button", { name: "Log out" }).click();
 
     await Promise.all([cluster.stop(1), cluster.stop(2)]);
     await shows(page, "#verdict", "No quorum");
+    await logIn(page, "<i>guest</i>", "secret");
+    await shows(page, "[role=alert]", "no leader, so only users with the role root can log in");
+    await screenshot(page, "login");
     await logIn(page, "root", "secret");
     await shows(page, "#events li", "n1");
 });

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { after, before, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
-import { logIn, openUrl, PHONE, screenshot, shows } from "./browser.js";
+import { click, enter, logIn, openUrl, PHONE, screenshot, search, shows, showValues, text } from "./browser.js";
 import { Cluster } from "./cluster.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
@@ -46,17 +46,6 @@ async function open(context, user = "root", route = "", device) {
     await page.getByRole("button", { name: "Log in" }).waitFor({ state: "detached" });
     return page;
 }
-
-const click = (page, name) => page.getByRole("link", { name, exact: true }).first().click();
-const showValues = (page) => page.getByRole("button", { name: "Show values" }).click();
-const text = (page) => page.locator("body").innerText();
-
-async function enter(page, label, typed) {
-    await page.getByLabel(label).fill(typed);
-    await page.keyboard.press("Enter");
-}
-
-const search = (page, name) => enter(page, "Go to a key or prefix", name);
 
 test("one click finds the prefix that fills the store, and addresses survive a reload", async (context) => {
     const page = await open(context);
@@ -119,6 +108,10 @@ test("search and a time find what has changed below a prefix", async (context) =
     await showValues(page);
     await shows(page, "#changes li:nth-child(2) .diff", "- old+ new");
     await screenshot(page, "changes");
+    await search(page, "app/flags/");
+    await click(page, "By size");
+    await shows(page, "#level tr", /^removeddeleted.*root 127.0.0.1:\d+last put by alice/);
+    await screenshot(page, "deleted");
 });
 
 test("one click finds the holder of a lock", async (context) => {
@@ -190,6 +183,7 @@ test("huge and binary keys and values fit a phone, as all pages do", async (cont
 test("user without the role root sees only their keys and calls", async (context) => {
     const page = await open(context, "alice", "#/keys");
     await shows(page, "#largest", "app/");
+    await shows(page, "header #login", /^alice/);
     await shows(page, ".notice", "Only the keys that your roles allow");
     assert.doesNotMatch(await text(page), /jobs|batch/);
     await search(page, "jobs/done/1000");
@@ -198,5 +192,5 @@ test("user without the role root sees only their keys and calls", async (context
     await shows(page, ".notice", "only your own calls");
     assert.doesNotMatch(await text(page), /batch/);
     await click(page, "Storage");
-    await shows(page, "#restorable", "role root");
+    await shows(page, "#restorable", "role holdfast:monitor");
 });
