@@ -81,7 +81,7 @@ impl InspectService {
         }
     }
 
-    /// As for a range, learners serve only serializable reads.
+    /// As for a range, learners and secondaries serve only serializable reads.
     async fn serve<Q: Message, A: Message + Default, F: Future<Output = Result<Reply<A>, Status>>>(
         rpc: &RpcMethod,
         request: Request<Q>,
@@ -117,7 +117,7 @@ impl InspectService {
         };
         let tenants = (!is_root).then(|| context.admission().admit_tenants(call.requester(), needs));
         let tenants = tenants.transpose()?.unwrap_or_default();
-        if scope.is_serializable || context.member().check_primary().is_err() {
+        if scope.is_serializable {
             context.serializable_barrier(call).await;
         } else {
             // The deadline is long for the sake of the scan. A missing quorum must show sooner.
