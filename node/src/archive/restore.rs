@@ -217,6 +217,8 @@ impl Archive {
                 restored.warnings.extend((!is_at_end).then(|| warning.to_owned()));
                 return Ok(Restored { is_complete: is_at_end, ..restored });
             }
+            // The last time of a listed range, which may be followed by a gap.
+            (Ok(false), Stop::UnixMs(unix_ms)) if unix_ms <= restored.leader_unix_ms + 1 => return Ok(restored),
             (Ok(false), Stop::UnixMs(unix_ms)) if is_at_end => {
                 let end = catalog.recorded_unix_ms.max(restored.leader_unix_ms);
                 let warning = format!("the archive ends at {}; later writes, if any, are missing", utc_text(end));
@@ -253,7 +255,8 @@ impl Archive {
         let detail = match (problems.last(), catalog.bases.first()) {
             (Some(problem), _) => format!("no whole base is older ({problem})"),
             (None, Some(oldest)) => {
-                format!("it begins at revision {}, written {}", oldest.info.revision, utc_text(oldest.leader_unix_ms()))
+                let first = RestoreTarget::time_ms(oldest.leader_unix_ms() + 1);
+                format!("it begins at revision {}, or {first}", oldest.info.revision)
             }
             (None, None) => "it has no base".to_owned(),
         };

@@ -11,7 +11,7 @@ use holdfast_node::archive::{Archive, ArchiveStore, KeySources, StoreLocation, V
 use holdfast_node::config::all_peer_urls_by_name;
 use holdfast_node::node::first_state::{Backup, NewCluster};
 use holdfast_node::node::io::Io;
-use holdfast_proto::v1::restore_target::Point;
+use holdfast_proto::text::parse_past_time;
 use holdfast_proto::v1::{ArchiveListing, RestoreTarget};
 
 use super::new_cluster::{self, Destination, NewMember, Restored};
@@ -116,14 +116,12 @@ fn location(matches: &ArgMatches, configured: Option<StoreLocation>) -> Result<S
     let configured = configured.unwrap_or_else(|| StoreLocation::new(&url));
     let path = |name| text(matches, name).map(PathBuf::from);
     let keys = KeySources { file: path("archive-key-file"), kms_socket: path("archive-kms-socket") };
-    let as_of_unix_ms = match text(matches, "as-of").map(|time| RestoreTarget::parse(&time).map(|it| it.point)) {
-        None => None,
-        Some(_) if !url.starts_with("s3://") => return Err("--as-of needs an s3:// bucket with versions".to_owned()),
-        Some(Ok(Some(Point::UnixS(unix_s)))) => Some(unix_s.saturating_mul(1000)),
-        Some(_) => {
-            return Err("--as-of: expected a past time like 14:31 (today, local) or 2025-06-30T14:31:05Z".to_owned());
-        }
-    };
+    let as_of = text(matches, "as-of");
+    if as_of.is_some() && !url.starts_with("s3://") {
+        return Err("--as-of needs an s3:// bucket with versions".to_owned());
+    }
+    let as_of_unix_ms =
+        as_of.as_deref().map(parse_past_time).transpose().map_err(|wrong| format!("--as-of: {wrong}"))?;
     Ok(StoreLocation {
         url,
         options_file: path("options-file").or(configured.options_file),

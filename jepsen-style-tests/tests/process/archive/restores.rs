@@ -199,6 +199,8 @@ async fn lost_cluster_is_restored_with_its_users_and_leases() {
     expect(&ctl(&new, "backup list"), 0, &[&origin]);
     let prefix = "restore --prefix app/ --to latest --timeline";
     expect(&ctl(&new, &format!("{prefix} other")), 1, &["no timeline other", &parent]);
+    let (parent_id, _) = parent.split_once('-').unwrap();
+    expect(&ctl(&new, &format!("{prefix} {parent_id} --dry-run")), 0, &["1 key to restore"]);
     expect(&ctl(&new, &format!("{prefix} {parent}")), 0, &["1 key restored"]);
     assert_eq!(content(&new.client(), "app/").await, [("app/key".to_owned(), "after".to_owned())]);
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_client::proto::text::exact_utc_text;
 use holdfast_client::proto::v1::inject_fault_request::Fault;
 use holdfast_jepsen::testbed::process::{CommandOutput, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 
@@ -75,6 +76,33 @@ async fn idle_cluster_is_restored_to_a_time_after_its_last_write() {
         if restored.err().contains("warning") { Err(restored.err()) } else { Ok(()) }
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn times_are_exact_and_those_of_the_listing_restore_its_revisions() {
+    let store = Store::new();
+    let cluster = started(&store.spec(1)).await;
+    next_second().await;
+    let revision = put(&cluster, "wanted").await;
+    tokio::time::sleep(Duration::from_millis(5)).await;
+    let between = exact_utc_text(holdfast_base::rt::wall_unix_ms());
+    put(&cluster, "later").await;
+    archived(&cluster).await;
+    expect(&restore(&store, &between), 0, &[&format!("Restored revision {revision},")]);
+    expect(&ctl(&cluster, &format!("restore --prefix app/ --to {between} --dry-run")), 0, &["then: wanted"]);
+
+    let listing = ctl(&cluster, "backup list").out();
+    let range: Vec<_> = listing.lines().last().unwrap().split([' ', ')']).collect();
+    let ["Restorable", "from", first, _, first_revision, _, "to", last, _, last_revision, _] = range[..] else {
+        panic!("{listing}")
+    };
+    for (time, revision) in [(first, first_revision), (last, last_revision)] {
+        let restored = restore(&store, time);
+        expect(&restored, 0, &[&format!("Restored revision {revision},")]);
+        assert_eq!(restored.err(), "");
+        let in_cluster = ctl(&cluster, &format!("restore --prefix app/ --to {time} --dry-run"));
+        expect(&in_cluster, 0, &[&format!("Revision {revision} ({time})")]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -98,17 +98,16 @@ impl Archiver {
         let (target, workspace) = (target.unwrap_or_default(), self.new_workspace());
         progress.begin("listing the archive", 0);
         let all = Archive::timelines(&self.inner.deps.store).await?;
+        let named: Vec<_> = all.iter().filter(|it| Archive::has_name(it, &timeline)).collect();
         let archive = if timeline.is_empty() {
             // The target may be a moment ago. If the upload fails, the restore shows what is missing.
             let _not_yet = self.flush().await;
             self.archive()?.passing_unreadable()
-        } else if all.contains(&timeline) {
-            Archive::new(&self.inner.deps.store, &timeline).passing_unreadable()
+        } else if let [only] = named[..] {
+            Archive::new(&self.inner.deps.store, only).passing_unreadable()
         } else {
-            return Err(ArchiveError::Local(format!(
-                "no timeline {timeline} in the archive: it has {}",
-                all.join(", ")
-            )));
+            let problem = if named.is_empty() { "no timeline" } else { "several timelines of cluster" };
+            return Err(ArchiveError::Local(format!("{problem} {timeline} in the archive: it has {}", all.join(", "))));
         };
         let catalog = archive.catalog().await?;
         workspace

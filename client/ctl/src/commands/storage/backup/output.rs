@@ -4,7 +4,7 @@ use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::doctor_check::Result as CheckResult;
 use holdfast_client::proto::v1::{
     ArchiveInspection, ArchiveListing, ArchivedBase, ArchivedCluster, BackupStatusResponse, DoctorCheck, DoctorReport,
-    DrillReport, DrillRestore, PruneReport, RestorableRange, VerifyReport,
+    DrillReport, DrillRestore, PruneReport, RestorableRange, RestoreTarget, VerifyReport,
 };
 
 use crate::output::age::when;
@@ -119,7 +119,14 @@ impl Tabular for ArchiveListing {
     fn table(&self, _: ByteStyle) -> Option<Vec<Table>> {
         let rows = self.bases.iter().map(|base| {
             let (size, new) = (go::size(base.bytes), go::size(base.uploaded_bytes));
-            vec![utc_text(base.created_unix_ms), base.revision.to_string(), size, new, base.member_name.clone()]
+            // As a target, this time includes the base.
+            vec![
+                RestoreTarget::time_ms(base.created_unix_ms + 1).to_string(),
+                base.revision.to_string(),
+                size,
+                new,
+                base.member_name.clone(),
+            ]
         });
         Some(vec![Table::new(&["BASE", "REVISION", "SIZE", "NEW", "MEMBER"], rows)])
     }

@@ -23,7 +23,7 @@ compared. Uses the cluster's history, or the archive if that is compacted.
   + deleted since, restored     ~ changed since, restored     - created since, deleted
   = created since, kept         ! not restored
 
-A time without an offset is local time, and means the start of that second.";
+A time without an offset is local time, and means the state before it.";
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
@@ -36,7 +36,7 @@ pub(crate) struct RestoreArgs {
     /// revision N, a time (14:31, 14:31:05, 2025-06-30 14:31, 2025-06-30T14:31:05Z), or a time ago (5m)
     #[arg(long, value_name = "TARGET", num_args = 1..=3, required = true)]
     to: Vec<String>,
-    /// Read the target, which may be `latest`, from the archive of an earlier cluster; see `holdfast restore --list`
+    /// Read the target, which may be `latest`, from the archive of an earlier cluster; its ID, or its timeline
     #[arg(long, value_name = "ID")]
     timeline: Option<String>,
     /// Show the differences with their values, and write nothing
