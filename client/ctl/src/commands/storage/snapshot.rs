@@ -5,11 +5,13 @@
 //!   FILE.part.id   which snapshot they belong to; Holdfast keeps that for ten minutes after an interruption
 //! ```
 //!
-//! An encrypted file has no plain part at any time. Only the command that began it can resume it.
+//! An encrypted file has no plain part at any time. Only the command that began it can resume it. Standard output, a
+//! pipe or a device gets the bytes as they come, and only the exit code shows that they are complete.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::{self, IsTerminal as _, Read as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -35,6 +37,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) enum SnapshotCommand {
     /// Saves a snapshot of one member, which a quorum confirms, to a file and verifies it
     Save {
+        /// A file, a named pipe, or - for standard output
         path: PathBuf,
         /// Encrypt the snapshot with the first key in this file, of 64 hex digits
         #[arg(long, value_name = "FILE")]
@@ -53,31 +56,48 @@ pub(crate) async fn snapshot(session: &Session, command: SnapshotCommand) -> Res
         return Err(Failure::args(format!("{message} {:?}", session.endpoints)));
     };
     let begun = Instant::now();
-    let mut part = Part::open(&path, key)?;
+    let stream =
+        open_stream(&path).map_err(|error| Failure::file(&format!("cannot write {}", path.display()), &error))?;
+    if stream.as_ref().is_some_and(File::is_terminal) {
+        return Err(Failure::args("output is a terminal; name a file, or redirect it"));
+    }
+    let mut part = match stream {
+        Some(stream) => Part::new(None, stream, key, SnapshotDownload::new()),
+        None => Part::open(&path, key)?,
+    };
     let saved = part.download(session, endpoint, without_quorum).await;
-    if saved.is_err() && part.download.is_resumable() && part.key.is_none() {
-        warn(&format!(
-            "{} are in {}; repeat the command to resume",
-            go::size(part.download.bytes()),
-            part.path.display()
-        ));
+    let size = go::size(part.download.bytes());
+    if let Some(kept) =
+        part.path.as_ref().filter(|_| saved.is_err() && part.download.is_resumable() && part.key.is_none())
+    {
+        warn(&format!("{size} are in {}; repeat the command to resume", kept.display()));
         return saved;
     }
-    let finished = match saved {
-        Ok(()) => {
-            part.finish(&path).map_err(|error| Failure::file(&format!("cannot finish {}", path.display()), &error))
-        }
-        Err(failure) => Err(failure),
-    };
-    Part::remove(&part.path);
+    let cannot_finish = |error| Failure::file(&format!("cannot finish {}", path.display()), &error);
+    let finished = saved.and_then(|()| part.finish(&path).map_err(cannot_finish));
+    part.path.iter().for_each(|path| Part::remove(path));
     finished?;
-    let size = go::size(part.download.bytes());
     warn(&format!("fetched {size} from {endpoint} in {}; checksum verified", go::duration(begun.elapsed())));
-    output::line(&format!("Snapshot saved at {}", path.display()))
+    // A stream may be standard output.
+    if part.path.is_some() { output::line(&format!("Snapshot saved at {}", path.display())) } else { Ok(()) }
+}
+
+/// `None` for a file that can be replaced. Waits for the reader of a named pipe.
+fn open_stream(path: &Path) -> io::Result<Option<File>> {
+    let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let own = stdout.metadata()?;
+    match std::fs::metadata(path) {
+        _ if path == Path::new("-") => Ok(Some(stdout)),
+        // Such as /dev/stdout.
+        Ok(found) if (found.dev(), found.ino()) == (own.dev(), own.ino()) => Ok(Some(stdout)),
+        Ok(found) if !found.is_file() => OpenOptions::new().write(true).open(path).map(Some),
+        _ => Ok(None),
+    }
 }
 
 struct Part {
-    path: PathBuf,
+    /// `None` for a stream.
+    path: Option<PathBuf>,
     key: Option<Key>,
     file: Output,
     download: SnapshotDownload,
@@ -112,6 +132,11 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 impl Part {
+    fn new(path: Option<&Path>, file: File, key: Option<Key>, download: SnapshotDownload) -> Self {
+        let file = Output { file, encryptor: key.as_ref().map(FileEncryptor::new) };
+        Self { path: path.map(Path::to_owned), key, file, download }
+    }
+
     fn open(target: &Path, key: Option<Key>) -> Result<Self, Failure> {
         let path = with_suffix(target, ".part");
         key.is_none().then(|| Self::reopen(&path)).flatten().map_or_else(|| Self::create(&path, key), Ok)
@@ -124,8 +149,7 @@ impl Part {
         while let read @ 1.. = file.read(&mut buffer).ok()? {
             download.add_saved(&buffer[..read]);
         }
-        let file = Output { file, encryptor: None };
-        (download.bytes() > 0).then(|| Self { path: path.to_owned(), key: None, file, download })
+        (download.bytes() > 0).then(|| Self::new(Some(path), file, None, download))
     }
 
     fn create(path: &Path, key: Option<Key>) -> Result<Self, Failure> {
@@ -138,8 +162,7 @@ impl Part {
             // Without it, only the next command cannot resume.
             let _ = std::fs::write(with_suffix(path, ".id"), download.id().to_string());
         }
-        let file = Output { file, encryptor: key.as_ref().map(FileEncryptor::new) };
-        Ok(Self { path: path.to_owned(), key, file, download })
+        Ok(Self::new(Some(path), file, key, download))
     }
 
     /// The files need not exist.
@@ -172,8 +195,10 @@ impl Part {
             let Err(error) = saved else { return Ok(()) };
             idle_attempts = if self.download.bytes() > before { 0 } else { idle_attempts + 1 };
             if error.code() == Some(Code::NotFound) && !std::mem::replace(&mut has_restarted, true) {
+                // A stream cannot take back what it has got.
+                let Some(path) = self.path.clone() else { return Err(error.into()) };
                 warn("the member no longer has that snapshot; starting again");
-                *self = Self::create(&self.path, self.key.clone())?;
+                *self = Self::create(&path, self.key.clone())?;
             } else if matches!(error, Error::Write(_)) {
                 // Gives the download up, so that the part is removed: it may have filled the disk.
                 self.download = SnapshotDownload::new();
@@ -190,8 +215,9 @@ impl Part {
     fn finish(&mut self, target: &Path) -> io::Result<()> {
         let Output { file, encryptor } = &mut self.file;
         file.write_all(&encryptor.take().map(FileEncryptor::finish).unwrap_or_default())?;
+        let Some(path) = &self.path else { return Ok(()) };
         file.sync_all()?;
-        std::fs::rename(&self.path, target)?;
+        std::fs::rename(path, target)?;
         let folder = target.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         File::open(folder)?.sync_all()
     }

@@ -189,7 +189,9 @@ fn show(progress: &mut Progress, event: RestoreEvent<'_>) {
 
 /// Locked, because two exports would mix their lines. Also returns whether the file existed.
 fn open_exclusively(path: &Path) -> io::Result<(File, bool)> {
-    let open = |is_new| OpenOptions::new().read(true).append(true).create_new(is_new).mode(FILE_MODE).open(path);
+    // A named pipe that is also opened for reading would not wait for its reader.
+    let open =
+        |is_new| OpenOptions::new().read(path.is_file()).append(true).create_new(is_new).mode(FILE_MODE).open(path);
     let (file, was_there) = match open(true) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => (open(false)?, true),
         created => (created?, false),
