@@ -4,7 +4,7 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, IsTerminal as _, Seek as _};
+use std::io::{self, BufRead, BufReader, IsTerminal as _, Read, Seek as _};
 use std::mem;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,6 +12,7 @@ use std::time::Duration;
 use clap::Args;
 use holdfast_client::proto::mvccpb::KeyValue;
 use holdfast_client::{Client, Error, ImportOptions, ImportOutcome};
+use holdfast_proto::text::decoding;
 
 use super::lines::{Line, LineReader, Origin};
 use super::output::{ImportTotals, SkippedKey};
@@ -67,7 +68,7 @@ pub(crate) async fn import(session: &Session, args: ImportArgs) -> Result<(), Fa
         None if args.file.is_none() && io::stdin().is_terminal() => {
             return Err(Failure::args("no input; name a file, or redirect standard input"));
         }
-        None => (KeyReader::new(BufReader::new(io::stdin()), "standard input".to_owned(), &args), None),
+        None => (KeyReader::new(io::stdin(), "standard input".to_owned(), &args), None),
     };
     let imported = until_interrupted(write_keys(session, &args, reader, keys_total, &mut totals)).await;
     if imported.is_err() && !args.dry_run && totals.written() > 0 {
@@ -81,7 +82,7 @@ pub(crate) async fn import(session: &Session, args: ImportArgs) -> Result<(), Fa
 /// Reads a regular file once to its end, so that an invalid one changes nothing. Returns its number of keys.
 fn open_checked(path: &Path, args: &ImportArgs) -> Result<(KeyReader, Option<u64>), Failure> {
     let cannot_read = |error| Failure::file(&format!("cannot read {}", path.display()), &error);
-    let reader_of = |file| KeyReader::new(BufReader::new(file), path.display().to_string(), args);
+    let reader_of = |file: File| KeyReader::new(file, path.display().to_string(), args);
     let mut file = File::open(path).map_err(cannot_read)?;
     if !file.metadata().map_err(cannot_read)?.is_file() {
         return Ok((reader_of(file), None));
@@ -153,16 +154,19 @@ struct KeyReader {
     to_prefix: Option<Vec<u8>>,
     /// Of the export whose end is still to come. The input may have several.
     open_export: Option<Origin>,
+    /// The last marker was an end.
+    has_ended: bool,
     is_empty: bool,
 }
 
 impl KeyReader {
-    fn new(input: impl BufRead + Send + 'static, name: String, args: &ImportArgs) -> Self {
+    fn new(input: impl Read + Send + 'static, name: String, args: &ImportArgs) -> Self {
         Self {
-            lines: LineReader::new(Box::new(input), name),
+            lines: LineReader::new(Box::new(BufReader::new(decoding(input))), name),
             from_prefix: args.from_prefix.clone().map(bytes),
             to_prefix: args.to_prefix.clone().map(bytes),
             open_export: None,
+            has_ended: false,
             is_empty: true,
         }
     }
@@ -200,8 +204,16 @@ impl KeyReader {
                 None if self.is_empty => return Err(self.lines.failure("input empty; check what wrote it")),
                 None | Some(Line::Start(_)) if self.open_export.is_some() => return Err(self.lines.failure(TRUNCATED)),
                 None => return Ok(None),
-                Some(Line::Start(origin)) => self.open_export = Some(origin),
-                Some(Line::End(_)) => self.open_export = None,
+                Some(Line::Start(origin)) => (self.open_export, self.has_ended) = (Some(origin), false),
+                Some(Line::End(origin)) if self.open_export.as_ref().is_some_and(|start| *start != origin) => {
+                    return Err(self
+                        .lines
+                        .failure("end of another export; the input has parts of two, so export anew"));
+                }
+                Some(Line::End(_)) => (self.open_export, self.has_ended) = (None, true),
+                Some(Line::Key(_)) if self.has_ended => {
+                    return Err(self.lines.failure("key after the end of the export; move it before that line"));
+                }
                 Some(Line::Key(kv)) => {
                     let key = self.new_key(&kv.key).map_err(|problem| self.lines.failure(&problem))?;
                     return Ok(Some(KeyValue { key: key.into(), ..kv }));

@@ -96,6 +96,11 @@ impl Line {
             Some(_) => return Err(format!("not a JSON object; {EXAMPLE}")),
         }
         let fields: LineFields = serde_json::from_str(text).map_err(|error| describe(&error))?;
+        let has_pair =
+            [&fields.key, &fields.key_base64, &fields.value, &fields.value_base64].iter().any(|it| it.is_some());
+        if [has_pair, fields.export.is_some(), fields.end.is_some()].into_iter().filter(|has| *has).count() > 1 {
+            return Err("several of `export`, `end` and a key; give each its own line".to_owned());
+        }
         if let Some(origin) = fields.export {
             return Ok(Some(Self::Start(Origin::from_fields(origin)?)));
         }
@@ -220,7 +225,7 @@ mod tests {
 
     #[test]
     fn malformed_line_is_named_with_its_cause() {
-        let cases: [(&[u8], &str); 9] = [
+        let cases: [(&[u8], &str); 10] = [
             (br#"{"key":"a","val"#, "incomplete JSON"),
             (br#"{"key":"a"}"#, "no value"),
             (br#"{"key":"a","value":1}"#, "expected a string at column 20"),
@@ -228,6 +233,7 @@ mod tests {
             (br#"{"key":"a","value":"b","value_base64":""}"#, "remove one"),
             (br#"{"key_base64":"!","value":"b"}"#, "invalid key_base64"),
             (br#"{"key":"a","value":"b","lease":"x"}"#, "invalid lease"),
+            (br#"{"key":"a","end":{"revision":1,"cluster_id":""}}"#, "its own line"),
             (b"a=b", "not a JSON object"),
             (b"\xff\xfe{\0", "not UTF-8"),
         ];
