@@ -41,13 +41,16 @@ impl Client {
     /// lazily, when an endpoint is first needed.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for an empty list, invalid options, or an `http` endpoint with TLS options.
+    /// [`Error::InvalidArgument`] for an empty list, a malformed endpoint, invalid options, or an `http` endpoint with
+    /// TLS options.
     pub fn connect<E>(endpoints: impl IntoIterator<Item = E>, options: Options) -> Result<Self, Error>
     where
         E: Into<String>,
     {
         let endpoints: Vec<String> = endpoints.into_iter().map(Into::into).collect();
-        for endpoint in &endpoints {
+        for endpoint in endpoints.iter().filter(|endpoint| !endpoint.trim().is_empty()) {
+            holdfast_proto::text::parse_endpoint(endpoint)
+                .map_err(|why| Error::InvalidArgument(format!("invalid endpoint: {why}")))?;
             crate::connection::connect::url_for(endpoint.trim(), &options).map_err(Error::InvalidArgument)?;
         }
         let connector = Arc::new(TcpConnector::new(options.clone()));

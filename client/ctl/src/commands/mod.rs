@@ -48,7 +48,8 @@ pub(crate) enum Command {
     /// Reads a transaction from standard input and executes it
     #[command(after_help = txn::HELP)]
     Txn(txn::TxnArgs),
-    /// Watches a key or a range of keys until interrupted
+    /// Watches a key or a range of keys until interrupted, and may run a command for each event
+    #[command(after_help = watch::HELP)]
     Watch(watch::WatchArgs),
     /// Lists the keys and prefixes of one level
     Ls(ls::LsArgs),

@@ -14,9 +14,10 @@ use holdfast_client::{Login, Options};
 
 use self::request::RequestArgs;
 use self::tls::TlsArgs;
+use self::values::positive_duration;
 use crate::failure::Failure;
 use crate::input;
-use crate::output::{ByteStyle, Format, go};
+use crate::output::{ByteStyle, Format};
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 /// etcdctl's variable for the list of endpoints; used if ours is not set.
@@ -32,11 +33,11 @@ pub(crate) struct Globals {
     #[arg(long, global = true, value_delimiter = ',', env = "HOLDFASTCTL_ENDPOINTS", value_name = "HOST:PORT")]
     endpoints: Vec<String>,
     /// Timeout for setting up a connection
-    #[arg(long, global = true, default_value = "2s", value_parser = go::parse_duration)]
+    #[arg(long, global = true, default_value = "2s", value_parser = positive_duration)]
     dial_timeout: Duration,
     /// Timeout for a command, except watches, keep-alives, locks, elections, snapshots, backups, scrubs, defrag, and
     /// the scans of ls, du and diff
-    #[arg(long, global = true, default_value = "5s", value_parser = go::parse_duration)]
+    #[arg(long, global = true, default_value = "5s", value_parser = positive_duration)]
     command_timeout: Duration,
     /// User, as user or user:password [env: also ETCDCTL_USER]
     #[arg(
@@ -54,7 +55,7 @@ pub(crate) struct Globals {
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value = "simple")]
     pub(crate) write_out: Format,
-    /// Show keys and values as \xNN
+    /// Show keys and values as \xNN, and in the JSON of `member` the IDs in hexadecimal
     #[arg(long, global = true)]
     hex: bool,
     #[command(flatten)]

@@ -7,15 +7,13 @@ use holdfast_client::proto::v1::RestoreTarget;
 use holdfast_client::proto::v1::restore_target::Point;
 use holdfast_client::{Client, Error};
 
-const FORMS: &str = "use a revision, a time like 14:31 or 2025-06-30T14:31:05Z, or a time ago like 5m";
-
 /// `1234`, `14:31`, `2025-06-30T14:31:05Z` or `5m`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RevisionOrTime {
     /// As in etcdctl: 0 is the newest, and the server checks the rest.
     Revision(i64),
-    /// The state when this second began.
-    UnixS(u64),
+    /// The state with all writes before this millisecond.
+    UnixMs(u64),
 }
 
 impl RevisionOrTime {
@@ -23,20 +21,20 @@ impl RevisionOrTime {
     pub(crate) async fn revision(self, client: &Client) -> Result<i64, Error> {
         match self {
             Self::Revision(revision) => Ok(revision),
-            Self::UnixS(unix_s) => client.revision_at(unix_s).await,
+            Self::UnixMs(_) => client.revision_of(self.to_target()).await,
         }
     }
 
     /// The first revision from this point on. The revision of a time was written before that time, so it is the next.
     pub(crate) async fn first_revision(self, client: &Client) -> Result<i64, Error> {
-        Ok(self.revision(client).await? + i64::from(matches!(self, Self::UnixS(_))))
+        Ok(self.revision(client).await? + i64::from(matches!(self, Self::UnixMs(_))))
     }
 
     pub(crate) fn to_target(self) -> RestoreTarget {
         match self {
             Self::Revision(..=0) => RestoreTarget::LATEST,
             Self::Revision(revision) => RestoreTarget::revision(revision),
-            Self::UnixS(unix_s) => RestoreTarget::time(unix_s),
+            Self::UnixMs(unix_ms) => RestoreTarget::time_ms(unix_ms),
         }
     }
 }
@@ -55,13 +53,11 @@ impl FromStr for RevisionOrTime {
         if let Ok(revision) = text.parse() {
             return Ok(Self::Revision(revision));
         }
-        match RestoreTarget::parse(text).map(|target| target.point) {
-            Ok(None) => Ok(Self::Revision(0)),
-            Ok(Some(Point::Revision(revision))) => Ok(Self::Revision(revision)),
-            Ok(Some(Point::UnixS(unix_s))) => Ok(Self::UnixS(unix_s)),
-            Err(error) if error.starts_with("invalid") => Err(FORMS.to_owned()),
-            Err(error) => Err(error),
-        }
+        let target = RestoreTarget::parse(text)?;
+        Ok(match target.point {
+            Some(Point::Revision(revision)) => Self::Revision(revision),
+            _ => target.unix_ms().map_or(Self::Revision(0), Self::UnixMs),
+        })
     }
 }
 
@@ -83,12 +79,12 @@ mod tests {
             ("0", RevisionOrTime::Revision(0)),
             ("-1", RevisionOrTime::Revision(-1)),
             ("revision 7", RevisionOrTime::Revision(7)),
-            ("2001-09-09T01:46:40Z", RevisionOrTime::UnixS(1_000_000_000)),
+            ("2001-09-09T01:46:40.25Z", RevisionOrTime::UnixMs(1_000_000_000_250)),
         ] {
             assert_eq!(text.parse(), Ok(expected), "{text}");
         }
-        assert!(matches!("5m".parse(), Ok(RevisionOrTime::UnixS(_))));
-        assert_eq!("yesterday".parse::<RevisionOrTime>(), Err(FORMS.to_owned()));
+        assert!(matches!("5m".parse(), Ok(RevisionOrTime::UnixMs(_))));
+        assert!("yesterday".parse::<RevisionOrTime>().unwrap_err().contains("a time ago like"));
         assert!("2999-01-01 00:00".parse::<RevisionOrTime>().unwrap_err().contains("future"));
     }
 }

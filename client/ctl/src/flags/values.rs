@@ -98,11 +98,8 @@ pub(crate) fn positive_duration(text: &str) -> Result<Duration, String> {
 
 /// Rounded up to whole seconds, as leases have them. A bare number is seconds, which the server checks, as in etcdctl.
 pub(crate) fn ttl_s(text: &str) -> Result<i64, String> {
-    text.trim().parse().or_else(|_| positive_duration(text).map(|ttl| seconds_up(ttl).cast_signed()))
-}
-
-pub(crate) fn seconds_up(duration: Duration) -> u64 {
-    duration.as_secs() + u64::from(duration.subsec_nanos() > 0)
+    let rounded_up = |ttl: Duration| ttl.as_secs().cast_signed() + i64::from(ttl.subsec_nanos() > 0);
+    text.trim().parse().or_else(|_| positive_duration(text).map(rounded_up))
 }
 
 /// Parses a lease ID in hexadecimal. A negative one has a sign, or is in two's complement, as it is printed.

@@ -1,9 +1,14 @@
-//! Durations and sizes in the format of Go's standard library, which etcdctl uses and scripts parse.
+//! Durations, sizes and quoted strings in the format of Go's standard library, which etcdctl uses and scripts parse.
 
 use std::time::Duration;
 
+pub(crate) use holdfast_proto::text::parse_duration;
+
 /// In nanoseconds.
 const SECOND: u128 = 1_000_000_000;
+/// The letter after a backslash, and its byte.
+const ESCAPES: [(char, u8); 9] =
+    [('a', 7), ('b', 8), ('t', b'\t'), ('n', b'\n'), ('v', 11), ('f', 12), ('r', b'\r'), ('"', b'"'), ('\\', b'\\')];
 
 /// `1.5s`, `2m0.25s`, `657.137µs`: the format `%v` of a `time.Duration`.
 pub(crate) fn duration(time: Duration) -> String {
@@ -32,21 +37,58 @@ fn decimal(ns: u128, unit: u128, name: &str) -> String {
     if digits.is_empty() { format!("{whole}{name}") } else { format!("{whole}.{digits}{name}") }
 }
 
-/// Parses `300ms`, `1.5h`, `2h45m`.
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is not a duration; write 500ms, 5s or 1m30s");
-    let mut rest = text;
-    let mut total = Duration::ZERO;
-    while !rest.is_empty() {
-        let unit_at = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(wrong)?;
-        let (number, after) = rest.split_at(unit_at);
-        let units = [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
-        let (name, seconds) = units.into_iter().find(|(name, _)| after.starts_with(name)).ok_or_else(wrong)?;
-        let number: f64 = number.parse().map_err(|_| wrong())?;
-        total += Duration::try_from_secs_f64(number * seconds).map_err(|_| wrong())?;
-        rest = &after[name.len()..];
+/// The format `%q`: in double quotes, with escapes for what is not printable.
+pub(crate) fn quoted(bytes: &[u8]) -> String {
+    // After a letter, because Rust escapes a combining mark only at the start.
+    let is_printable = |letter| letter == '\'' || format!("a{letter}").escape_debug().count() == 2;
+    let escaped = |letter: char| match (ESCAPES.iter().find(|(_, byte)| char::from(*byte) == letter), u32::from(letter))
+    {
+        (Some((name, _)), _) => format!("\\{name}"),
+        _ if is_printable(letter) => letter.to_string(),
+        (None, code @ ..0x80) => format!("\\x{code:02x}"),
+        (None, code @ ..0x1_0000) => format!("\\u{code:04x}"),
+        (None, code) => format!("\\U{code:08x}"),
+    };
+    let pieces = bytes.utf8_chunks().flat_map(|chunk| {
+        chunk.valid().chars().map(escaped).chain(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")))
+    });
+    format!("\"{}\"", pieces.collect::<String>())
+}
+
+/// Parses a double-quoted string at the start of `text`. Also returns the rest.
+pub(crate) fn parse_quoted(text: &str) -> Result<(Vec<u8>, &str), String> {
+    let mut rest = text.strip_prefix('"').ok_or_else(|| format!("double quotes missing: {text}"))?;
+    let mut bytes = Vec::new();
+    loop {
+        let (plain, special) = rest.split_at(rest.find(['"', '\\']).ok_or_else(|| format!("unclosed quote: {text}"))?);
+        bytes.extend(plain.as_bytes());
+        if let Some(after) = special.strip_prefix('"') {
+            return Ok((bytes, after));
+        }
+        let invalid = || format!("invalid escape in {text}; write a backslash as \\\\");
+        rest = parse_escape(&special[1..], &mut bytes).ok_or_else(invalid)?;
     }
-    if total.is_zero() { Err(wrong()) } else { Ok(total) }
+}
+
+/// Adds the bytes of the escape whose backslash was before `text`. Returns the rest.
+fn parse_escape<'a>(text: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
+    let kind = text.chars().next()?;
+    let (digits, radix) = match kind {
+        'x' => (1..3, 16),
+        'u' => (1..5, 16),
+        'U' => (1..9, 16),
+        '0'..='7' => (0..3, 8),
+        _ => {
+            bytes.push(ESCAPES.iter().chain(&[('\'', b'\'')]).find(|(name, _)| *name == kind)?.1);
+            return Some(&text[1..]);
+        }
+    };
+    let code = u32::from_str_radix(text.get(digits.clone()).filter(|digits| !digits.starts_with('+'))?, radix).ok()?;
+    match kind {
+        'u' | 'U' => bytes.extend(char::from_u32(code)?.to_string().bytes()),
+        _ => bytes.push(u8::try_from(code).ok()?),
+    }
+    Some(&text[digits.end..])
 }
 
 /// `20 kB`, `1.5 MB`: powers of 1000, two digits.
@@ -64,7 +106,12 @@ pub(crate) fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_proto::text::{parse_duration, parse_size};
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
     use super::*;
+    use crate::output::age;
 
     #[test]
     fn durations_are_formatted_like_go() {
@@ -84,12 +131,32 @@ mod tests {
     }
 
     #[test]
-    fn parse_duration_accepts_go_syntax() {
-        for (text, ms) in [("500ms", 500), ("5s", 5_000), ("1m30s", 90_000), ("1.5h", 5_400_000)] {
-            assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
+    fn all_that_is_printed_is_read_back() {
+        let mut random = StdRng::seed_from_u64(1);
+        for _ in 0..2000 {
+            let number = random.random::<u64>() >> random.random_range(1..64);
+            let time = Duration::from_nanos(number);
+            assert_eq!(parse_duration(&duration(time)), Ok(time));
+            // Sizes and ages are rounded, so they are read back only as closely.
+            assert_eq!(
+                parse_size(&size(number)).map(|read| read.abs_diff(number) <= number / 20),
+                Ok(true),
+                "{number}"
+            );
+            let age = age::rounded(time.as_secs());
+            assert_eq!(parse_duration(&age).map(|read| age::rounded(read.as_secs())), Ok(age));
+            let bytes = [&number.to_le_bytes()[..], random.random::<char>().to_string().as_bytes()].concat();
+            assert_eq!(parse_quoted(&quoted(&bytes)), Ok((bytes, "")));
         }
-        for text in ["", "5", "s", "5 s", "1e9s", "0s", "5x", "-5s"] {
-            assert!(parse_duration(text).is_err(), "{text}");
+    }
+
+    #[test]
+    fn strings_are_quoted_like_go() {
+        let bytes = ["it's \"é\"\n\0\u{200b}".as_bytes(), b"\xff"].concat();
+        assert_eq!(quoted(&bytes), r#""it's \"é\"\n\x00\u200b\xff""#);
+        assert_eq!(parse_quoted(r#""caf\u00e9\101\U0001F600" b"#), Ok(("caféA😀".into(), " b")));
+        for text in [r#""C:\dir""#, r#""\u12""#, r#""\ud83d""#, r#""\x+1""#, r#""\777""#] {
+            assert!(parse_quoted(text).unwrap_err().starts_with("invalid escape"), "{text}");
         }
     }
 

@@ -69,6 +69,19 @@ impl Object {
 }
 
 impl Json {
+    /// With the IDs of members and of the cluster as text in hexadecimal.
+    pub(crate) fn with_hex_ids(self) -> Self {
+        let field = |(name, value): (&'static str, Self)| match (name, value) {
+            ("ID" | "member_id" | "cluster_id", Self::Uint(id)) => (name, Self::Text(format!("{id:x}"))),
+            (_, value) => (name, value.with_hex_ids()),
+        };
+        match self {
+            Self::Object(Object(fields)) => Self::Object(Object(fields.into_iter().map(field).collect())),
+            Self::List(items) => Self::List(items.into_iter().map(Self::with_hex_ids).collect()),
+            plain => plain,
+        }
+    }
+
     fn is_zero(&self) -> bool {
         match self {
             Self::Null => true,

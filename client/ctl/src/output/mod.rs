@@ -28,7 +28,7 @@ use holdfast_client::proto::v1::{MemberRole, TopologyMember};
 pub(crate) use self::json::{Json, Object, ToJson, to_json};
 pub(crate) use self::table::{Table, Tabular};
 use crate::failure::Failure;
-use crate::text::printable;
+use crate::text::{self, printable};
 
 /// A response as lines of text: byte for byte those of etcdctl, if it has the command.
 pub(crate) trait Simple {
@@ -60,7 +60,7 @@ impl ByteStyle {
     /// On one line, for a cell of a table.
     pub(crate) fn escaped(self, bytes: &[u8]) -> String {
         let text = String::from_utf8_lossy(&self.show(bytes)).into_owned();
-        if self == Self::Hex { text } else { text.escape_debug().to_string() }
+        if self == Self::Hex { text } else { text::escaped(&text) }
     }
 }
 
@@ -83,6 +83,14 @@ impl Printer {
                 Some(tables) => write(tables.iter().map(Table::text).collect::<Vec<_>>().join("\n").as_bytes()),
                 None => Err(no_table()),
             },
+        }
+    }
+
+    /// For the responses of `member`, the only ones whose JSON etcdctl changes with `--hex`.
+    pub(crate) fn show_members<A: Simple + ToJson + Tabular>(&self, answer: &A) -> Result<(), Failure> {
+        match (self.format, self.bytes) {
+            (Format::Json, ByteStyle::Hex) => write(&json::text(&answer.json().with_hex_ids())),
+            _ => self.show(answer),
         }
     }
 

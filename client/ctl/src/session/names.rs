@@ -47,6 +47,10 @@ fn find<'a, M>(typed: &str, members: &'a [M], id_and_name: fn(&M) -> (u64, &str)
     if !found.is_empty() {
         return Ok(found);
     }
+    // JSON has IDs in decimal.
+    if let Some(member) = members.iter().find(|member| typed.parse() == Ok(id_and_name(member).0)) {
+        return Ok(vec![member]);
+    }
     let names: BTreeSet<_> = members.iter().map(id_and_name).map(|(id, name)| name_or_id(name, id)).collect();
     let message = format!("member not found: {typed:?}; `member list` has {}", Vec::from_iter(names).join(", "));
     // The exit codes of etcdctl for an unknown ID and for a malformed one.

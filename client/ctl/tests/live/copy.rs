@@ -98,6 +98,24 @@ fn interrupt(child: &Child) {
 }
 
 #[tokio::test]
+async fn input_is_read_as_windows_saves_it_and_ends_at_its_end_line() {
+    let Some(fixture) = Fixture::start().await else { return };
+    let windows = |text: &str| -> Vec<u8> {
+        format!("\u{feff}{}", text.replace('\n', "\r\n")).encode_utf16().flat_map(u16::to_le_bytes).collect()
+    };
+    let mut txn = fixture.spawn("txn");
+    txn.stdin.take().expect("piped").write_all(&windows("mod(\"a/1\") = \"0\"\n\nput a/1 grün\n")).expect("read");
+    finish(txn, 0, "SUCCESS");
+    let export = fixture.run("export a/", 0, "grün");
+
+    fixture.write("longer", &format!("{export}{{\"key\":\"a/2\",\"value\":\"\"}}\n"));
+    fixture.run("import longer", 3, "line 4: key after the end");
+    std::fs::write(fixture.folder.path().join("utf16"), windows(&export)).expect("written");
+    fixture.run("import utf16 --to-prefix b/", 0, "1 key");
+    assert_eq!(fixture.contents("b/").await, fixture.contents("a/").await);
+}
+
+#[tokio::test]
 async fn round_trip_keeps_binary_and_large_pairs() {
     let Some(fixture) = Fixture::start_filled().await else { return };
     fixture.client.put(&b"a/\xff\0"[..], Vec::from_iter(0..=255)).await.expect("put");

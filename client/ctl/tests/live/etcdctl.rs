@@ -327,6 +327,37 @@ async fn holdfastctl_failures_match_etcdctl_exit_codes() {
 }
 
 #[tokio::test]
+async fn watch_runs_its_command_like_etcdctl() {
+    let cluster = Cluster::start(1).await;
+    let (endpoint, client) = (&cluster.members[0].endpoint, cluster.client(Options::default()));
+    client.put("config", b"\"gr\xc3\xbcn\"\n\xff".to_vec()).await.expect("put");
+    let script =
+        r#"printf '%s\n' "$ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"; false"#;
+    for tool in [holdfastctl(endpoint)].into_iter().chain(etcdctl(endpoint)) {
+        let output = tool.run(&["watch", "config", "--rev", "1", "--", "sh", "-c", script], "");
+        let shown = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(
+            (output.status.code(), shown.lines().last()),
+            (Some(1), Some(r#"2 "PUT" "config" "\"grün\"\n\xff""#))
+        );
+    }
+}
+
+#[tokio::test]
+async fn member_ids_in_json_are_accepted_back() {
+    let cluster = Cluster::start(1).await;
+    let ours = holdfastctl(&cluster.members[0].endpoint);
+    for (flag, port) in [(" --hex", 8), ("", 9)] {
+        let add = format!("member add n{port} --learner --peer-urls=http://127.0.0.1:{port}{flag}");
+        let added: serde_json::Value = serde_json::from_str(&ours.answer("json", &add, "")).expect("JSON");
+        let id = added["member"]["ID"].to_string();
+        assert!(ours.answer("json", &format!("member list{flag}"), "").contains(&format!("\"ID\":{id}")));
+        assert_eq!(added["header"]["cluster_id"].is_string(), !flag.is_empty());
+        ours.answer("simple", &format!("member remove {}", id.trim_matches('"')), "");
+    }
+}
+
+#[tokio::test]
 async fn snapshot_save_writes_a_complete_file() {
     let cluster = Cluster::start(1).await;
     let endpoint = &cluster.members[0].endpoint;
@@ -341,6 +372,14 @@ async fn snapshot_save_writes_a_complete_file() {
     let digest: String = bytes[bytes.len() - 32..].iter().map(|byte| format!("{byte:02x}")).collect();
     let counted = Command::new("sh").args(["-c", "head -c -32 \"$0\" | sha256sum", path]).output().expect("sh runs");
     assert!(String::from_utf8_lossy(&counted.stdout).starts_with(&digest), "the digest is of what is before it");
+    let pipe = folder.path().join("pipe");
+    assert!(Command::new("mkfifo").arg(&pipe).status().expect("mkfifo runs").success());
+    let read_pipe = pipe.clone();
+    let reader = std::thread::spawn(move || std::fs::read(read_pipe).expect("read"));
+    assert_eq!(holdfastctl(endpoint).answer("simple", &format!("snapshot save {}", pipe.display()), ""), "");
+    assert!(!pipe.is_file(), "the pipe stays");
+    let piped = holdfastctl(endpoint).run(&["snapshot", "save", "-"], "");
+    assert_eq!([reader.join().expect("read").len(), piped.stdout.len()], [bytes.len(); 2]);
     // A Holdfast snapshot is not an etcd database.
     if let (Some(theirs), false) = (etcdctl(endpoint), cluster.is_holdfast) {
         theirs.answer("simple", &format!("snapshot status {path}"), "");

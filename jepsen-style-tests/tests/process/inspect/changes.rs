@@ -123,6 +123,7 @@ async fn compacted_period_is_read_from_the_archive() {
     scene.compact().await;
     expect(&scene.ctl("history key"), 0, &["since the archive's newest base"]);
     expect(&scene.ctl("history key --from 1"), 0, &["deleted", "created"]);
+    expect(&scene.ctl("diff key --from 1h"), 1, &["the archive does not reach back either"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -132,12 +133,19 @@ async fn diff_shows_what_changed_below_a_prefix_since_a_time() {
 
     // In several pages.
     let lines = scene.json_lines("diff filler/ --from 1 --keys-only");
-    assert_eq!((lines.len(), &lines.last().unwrap()["added"]), (FEW_KEYS + 2, &(FEW_KEYS + 1).into()));
+    assert_eq!((lines.len(), &lines.last().unwrap()["added"]), (FEW_KEYS + 3, &(FEW_KEYS + 1).into()));
+    assert_eq!(lines.last().unwrap()["transient"], 1);
     // The prefix is empty.
     let own = scene.ctl_as("deployer", "diff  --from 1 --keys-only");
     expect(&own, 0, &["+ filler/9/new", "Note: only the keys that this user may read"]);
     assert!(!own.out().contains("outside"));
     expect(&scene.ctl("diff filler/ --from 3 --to 2"), 128, &["--to must not be earlier"]);
+
+    scene.root.put("brief", "value").await.unwrap();
+    scene.root.delete("brief").await.unwrap();
+    let young = scene.ctl("diff brief --from 1h");
+    expect_lines(&young, &[&["* brief", "the last of 2 writes"], &["From revision 1 to", "1 created and deleted"]]);
+    expect(&young, 0, &["comparing from its start"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -194,4 +202,12 @@ async fn archive_has_each_version_once_whatever_the_size_of_a_page() {
         }
         assert_eq!(found, revisions, "pages of {limit}");
     }
+    // Back to the last creation, which is in an earlier base than the newest version.
+    for step in ["put key 1", "backup now", "put key 2"] {
+        expect(&scene.ctl(step), 0, &[]);
+        scene.compact().await;
+    }
+    let keys_only = scene.ctl("history key --keys-only");
+    expect(&keys_only, 0, &[&format!("revision {}  created", revisions[1])]);
+    assert!(!keys_only.err().contains("no version"), "{}", keys_only.err());
 }

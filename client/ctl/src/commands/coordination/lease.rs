@@ -12,7 +12,7 @@ use holdfast_client::{AttachedKeys, Error};
 
 use super::lease_list::lease_list;
 use crate::failure::Failure;
-use crate::flags::values::{ConsistencyArgs, lease_id};
+use crate::flags::values::{ConsistencyArgs, lease_id, ttl_s};
 use crate::output::{self, ByteStyle, Json, Object, Simple, Table, Tabular, to_json};
 use crate::session::Session;
 use crate::text::printable;
@@ -21,7 +21,8 @@ use crate::text::printable;
 pub(crate) enum LeaseCommand {
     /// Grants a lease
     Grant {
-        /// TTL in seconds
+        /// In seconds, or a duration such as 90m or 7d
+        #[arg(value_parser = ttl_s)]
         ttl: i64,
     },
     /// Revokes a lease and deletes its keys

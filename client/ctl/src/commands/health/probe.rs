@@ -17,6 +17,7 @@ use tokio::net::TcpListener;
 use tokio::time::{MissedTickBehavior, timeout};
 
 use crate::failure::{Failure, warn};
+use crate::flags::values::positive_duration;
 use crate::interruption::Interruptions;
 use crate::output::{self, go};
 use crate::session::Session;
@@ -33,7 +34,7 @@ pub(crate) struct ProbeArgs {
     #[arg(long)]
     once: bool,
     /// Time from one round to the next
-    #[arg(long, default_value = "5s", value_parser = parse_interval)]
+    #[arg(long, default_value = "5s", value_parser = positive_duration)]
     interval: Duration,
     /// The address of /metrics
     #[arg(long, default_value = "127.0.0.1:9379", value_name = "IP:PORT")]
@@ -41,12 +42,6 @@ pub(crate) struct ProbeArgs {
     /// Of the probe's keys. Its user needs to read and write them
     #[arg(long, default_value = "/holdfast/probe/")]
     prefix: String,
-}
-
-fn parse_interval(text: &str) -> Result<Duration, String> {
-    Some(go::parse_duration(text)?)
-        .filter(|interval| !interval.is_zero())
-        .ok_or_else(|| "expected more than 0".to_owned())
 }
 
 #[derive(Clone, Copy)]

@@ -4,22 +4,22 @@ use std::ffi::OsString;
 
 use clap::Args;
 use holdfast_client::proto::utc_text;
-use holdfast_client::proto::v1::{DiffRequest, HistoryStart, KeyChange};
+use holdfast_client::proto::v1::{DiffRequest, FindRevisionRequest, HistoryStart, KeyChange, RestorableRange};
 use holdfast_client::{Client, Code, Error};
 
 use super::level::warn_if_partial;
 use super::{value_diff, version};
-use crate::failure::Failure;
+use crate::failure::{Failure, warn};
 use crate::flags::point::RevisionOrTime;
 use crate::flags::values::{ConsistencyArgs, bytes};
 use crate::output::{ByteStyle, Json, Object, Simple, Tabular, ToJson, author, counted, lines, to_json};
 use crate::session::Session;
 
 pub(crate) const HELP: &str = "\
-Compares two states within the cluster's history, and names the last write of each key. A key that was created and
-deleted between them is not shown.
+Compares two states within the cluster's history, and names the last write of each key. If the cluster is younger than
+--from, compares from its start.
 
-  + added     ~ changed     - deleted     = written, and has the same value again";
+  + added     ~ changed     - deleted     = written, and has the same value again     * created and deleted";
 
 #[derive(Debug, Args)]
 pub(crate) struct DiffArgs {
@@ -44,7 +44,7 @@ pub(crate) async fn diff(session: &Session, args: DiffArgs) -> Result<(), Failur
         return Err(Failure::args("--from is not in the past; use a time, or a revision from 1 on"));
     }
     let client = &session.client;
-    let (from_revision, to_revision) = match resolve_period(client, &args).await {
+    let (from, from_revision, to_revision) = match resolve_period(client, &args).await {
         Ok(period) => period,
         Err(error) => return Err(explain(client, &args, error).await),
     };
@@ -59,7 +59,7 @@ pub(crate) async fn diff(session: &Session, args: DiffArgs) -> Result<(), Failur
         serializable: args.consistency.is_serializable(),
         ..DiffRequest::default()
     };
-    let mut totals = DiffTotals { from: args.from, from_revision, ..DiffTotals::default() };
+    let mut totals = DiffTotals { from, from_revision, ..DiffTotals::default() };
     loop {
         let page = match client.diff(request.clone()).await {
             Ok(page) => page,
@@ -78,8 +78,23 @@ pub(crate) async fn diff(session: &Session, args: DiffArgs) -> Result<(), Failur
     }
 }
 
-async fn resolve_period(client: &Client, args: &DiffArgs) -> Result<(i64, i64), Error> {
-    Ok((args.from.revision(client).await?, args.to.unwrap_or_default().revision(client).await?))
+/// The earlier point that is compared, its revision, and that of the later one.
+async fn resolve_period(client: &Client, args: &DiffArgs) -> Result<(RevisionOrTime, i64, i64), Error> {
+    let to_revision = args.to.unwrap_or_default().revision(client).await?;
+    if let RevisionOrTime::UnixMs(unix_ms) = args.from {
+        let (unix_s, fraction_ms) = (unix_ms / 1000, args.from.to_target().fraction_ms);
+        let found = client.find_revision(FindRevisionRequest { unix_s, fraction_ms, or_start: true }).await?;
+        match found.start {
+            None => return Ok((args.from, found.revision, to_revision)),
+            Some(HistoryStart { compact_revision: 0, .. }) => {
+                warn(&format!("Note: the cluster's history begins after {}; comparing from its start", args.from));
+                return Ok((RevisionOrTime::Revision(found.revision), found.revision, to_revision));
+            }
+            // Compacted writes of the period would be missing, so the next call fails.
+            Some(_) => {}
+        }
+    }
+    Ok((args.from, args.from.revision(client).await?, to_revision))
 }
 
 /// If the period begins before the cluster's history, adds where that begins and what reads the archive.
@@ -90,19 +105,30 @@ async fn explain(client: &Client, args: &DiffArgs, error: Error) -> Failure {
     let Ok(status) = client.backup_status().await else { return error.into() };
     let HistoryStart { compact_revision, unix_s } = status.history_start.unwrap_or_default();
     let start = match (unix_s, compact_revision.max(1)) {
-        (0, _) if matches!(args.from, RevisionOrTime::UnixS(_)) => return error.into(),
+        (0, _) if matches!(args.from, RevisionOrTime::UnixMs(_)) => return error.into(),
         (0, revision) => format!("revision {revision}"),
         (_, revision) => format!("{}, or revision {revision}", utc_text(unix_s * 1000)),
     };
+    // Without a compaction, an early --from is no error.
+    let point = if compact_revision == 0 { args.to.unwrap_or(args.from) } else { args.from };
     let advice = if compact_revision == 0 {
         "use that, or a later point".to_owned()
     } else if status.url.is_empty() {
         "use that, or a later point: the cluster has no archive".to_owned()
+    } else if client.list_archive(|_| {}).await.is_ok_and(|it| it.ranges.iter().all(|it| begins_after(it, point))) {
+        "use that, or a later point: the archive does not reach back either".to_owned()
     } else {
         let prefix = ByteStyle::Raw.escaped(args.prefix.as_encoded_bytes());
         format!("`restore --prefix \"{prefix}\" --to '{}' --dry-run` compares with the archive", args.from)
     };
-    Failure::error(format!("history does not reach back to {}: it begins at {start}; {advice}", args.from))
+    Failure::error(format!("history does not reach back to {point}: it begins at {start}; {advice}"))
+}
+
+fn begins_after(range: &RestorableRange, point: RevisionOrTime) -> bool {
+    match point {
+        RevisionOrTime::Revision(revision) => range.first_revision > revision,
+        RevisionOrTime::UnixMs(unix_ms) => range.first_unix_ms >= unix_ms,
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -111,10 +137,13 @@ enum ChangeKind {
     Changed,
     Deleted,
     Rewritten,
+    /// Created and deleted.
+    Transient,
 }
 
 /// The sign and the name of each [`ChangeKind`].
-const KINDS: [(char, &str); 4] = [('+', "added"), ('~', "changed"), ('-', "deleted"), ('=', "rewritten")];
+const KINDS: [(char, &str); 5] =
+    [('+', "added"), ('~', "changed"), ('-', "deleted"), ('=', "rewritten"), ('*', "transient")];
 
 struct ChangedKey<'a> {
     change: &'a KeyChange,
@@ -124,6 +153,7 @@ struct ChangedKey<'a> {
 impl ChangedKey<'_> {
     fn kind(&self) -> ChangeKind {
         match self.values() {
+            [None, None] => ChangeKind::Transient,
             [None, _] => ChangeKind::Added,
             [_, None] => ChangeKind::Deleted,
             _ if self.change.is_value_equal => ChangeKind::Rewritten,
@@ -141,7 +171,7 @@ impl ChangedKey<'_> {
 
     fn diff(&self, bytes: ByteStyle) -> Vec<String> {
         let [before, after] = self.values();
-        let is_shown = self.has_values && !self.change.is_value_equal;
+        let is_shown = self.has_values && before != after;
         if is_shown { value_diff::between(before, after, bytes) } else { Vec::new() }
     }
 }
@@ -176,16 +206,18 @@ struct DiffTotals {
     from_revision: i64,
     to_revision: i64,
     /// By [`ChangeKind`].
-    counts: [u64; 4],
+    counts: [u64; 5],
 }
 
 impl Simple for DiffTotals {
     fn simple(&self, _: ByteStyle) -> Vec<u8> {
-        let Self { from, from_revision, to_revision, counts: [added, changed, deleted, rewritten] } = *self;
-        let time = if matches!(from, RevisionOrTime::UnixS(_)) { format!(" ({from})") } else { String::new() };
+        let Self { from, from_revision, to_revision, counts: [added, changed, deleted, rewritten, transient] } = *self;
+        let time = if matches!(from, RevisionOrTime::UnixMs(_)) { format!(" ({from})") } else { String::new() };
         let rewritten =
             if rewritten > 0 { format!(", {rewritten} rewritten with the same value") } else { String::new() };
-        let counts = format!("{} added, {changed} changed, {deleted} deleted{rewritten}", counted(added, "key"));
+        let transient = if transient > 0 { format!(", {transient} created and deleted") } else { String::new() };
+        let counts =
+            format!("{} added, {changed} changed, {deleted} deleted{rewritten}{transient}", counted(added, "key"));
         format!("From revision {from_revision}{time} to {to_revision}: {counts}.\n").into_bytes()
     }
 }

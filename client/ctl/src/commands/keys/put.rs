@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use holdfast_client::{ExpiringPutResponse, Put};
+use holdfast_proto::text::parse_duration;
 
 use crate::failure::{Failure, warn};
 use crate::flags::values::{bytes, lease_id};
@@ -20,7 +21,7 @@ pub(crate) struct PutArgs {
     /// Lease to attach the key to, in hexadecimal
     #[arg(long)]
     lease: Option<String>,
-    /// Let the key expire after this time, such as 30s or 12h, by a new lease of its own
+    /// Let the key expire after this time, such as 30s or 7d, by a new lease of its own
     #[arg(long, value_name = "DURATION", value_parser = parse_ttl, conflicts_with_all = ["lease", "ignore_lease"])]
     ttl: Option<Duration>,
     /// Show the previous key-value pair
@@ -54,10 +55,10 @@ pub(crate) async fn put(session: &Session, mut args: PutArgs) -> Result<(), Fail
 
 /// A number without a unit is seconds, as in `lease grant` and `lock --ttl`.
 fn parse_ttl(text: &str) -> Result<Duration, String> {
-    match text.parse() {
-        Ok(0) => Err("TTL is zero; omit --ttl for a key that does not expire".to_owned()),
-        Ok(seconds) => Ok(Duration::from_secs(seconds)),
-        Err(_) => go::parse_duration(text),
+    let unit = if text.trim().parse::<u64>().is_ok() { "s" } else { "" };
+    match parse_duration(&format!("{text}{unit}"))? {
+        Duration::ZERO => Err("TTL is zero; omit --ttl for a key that does not expire".to_owned()),
+        ttl => Ok(ttl),
     }
 }
 

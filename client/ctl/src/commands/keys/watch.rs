@@ -1,6 +1,7 @@
 //! `watch`: prints changes until interrupted, or until its next revision is compacted.
 
 use std::ffi::OsString;
+use std::process::{Command, Stdio};
 
 use clap::Args;
 use futures::StreamExt;
@@ -14,12 +15,18 @@ use crate::flags::point::RevisionOrTime;
 use crate::flags::values::bytes;
 use crate::output::json::list;
 use crate::output::keys::pairs;
-use crate::output::{ByteStyle, Object, Simple, Tabular, ToJson, to_json};
+use crate::output::{ByteStyle, Object, Simple, Tabular, ToJson, go, to_json};
 use crate::session::Session;
+
+pub(crate) const HELP: &str = "\
+The command finds the event in ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE; the last
+three are in double quotes with Go's escapes, as in etcdctl. If it fails, the watch ends with exit code 1.";
 
 #[derive(Debug, Args)]
 pub(crate) struct WatchArgs {
-    key: OsString,
+    /// A key that begins with a dash goes after `--`, before the command
+    #[arg(required_unless_present = "command")]
+    key: Option<OsString>,
     /// End of the range, exclusive
     range_end: Option<OsString>,
     /// All keys with the key as prefix
@@ -34,14 +41,22 @@ pub(crate) struct WatchArgs {
     /// Show periodic progress while nothing changes
     #[arg(long)]
     progress_notify: bool,
+    /// Command to run after each event
+    #[arg(last = true)]
+    command: Vec<OsString>,
 }
 
-pub(crate) async fn watch(session: &Session, args: WatchArgs) -> Result<(), Failure> {
+pub(crate) async fn watch(session: &Session, mut args: WatchArgs) -> Result<(), Failure> {
+    let key = match args.key {
+        Some(key) => key,
+        None if args.command[0].as_encoded_bytes().starts_with(b"-") => args.command.remove(0),
+        None => return Err(Failure::args("key missing; write it before `--`, and the command after it")),
+    };
     if args.prefix && args.range_end.is_some() {
         return Err(Failure::args("`range_end` and `--prefix` cannot be set at the same time, choose one"));
     }
     let start_revision = args.rev.first_revision(&session.client).await?;
-    let mut watch = session.client.watch(bytes(args.key)).start_revision(start_revision);
+    let mut watch = session.client.watch(bytes(key)).start_revision(start_revision);
     if args.prefix {
         watch = watch.prefix();
     } else if let Some(end) = args.range_end {
@@ -56,7 +71,14 @@ pub(crate) async fn watch(session: &Session, args: WatchArgs) -> Result<(), Fail
     let mut updates = watch.await?;
     while let Some(update) = updates.next().await {
         match update {
-            Ok(update) => session.printer.show::<Update>(&update)?,
+            Ok(update) => {
+                session.printer.show::<Update>(&update)?;
+                if let Update::Events { header, events } = update {
+                    for event in events {
+                        run_command(&args.command, header.revision, &event).await?;
+                    }
+                }
+            }
             Err(Error::Compacted { compact_revision }) => {
                 session.printer.show_if_json(&WatchEnded { compact_revision })?;
                 return Err(Failure::interrupted(format!(
@@ -68,6 +90,26 @@ pub(crate) async fn watch(session: &Session, args: WatchArgs) -> Result<(), Fail
         }
     }
     Err(Failure::interrupted("watch is canceled by the server"))
+}
+
+/// Does nothing without a command.
+async fn run_command(words: &[OsString], revision: i64, event: &Event) -> Result<(), Failure> {
+    let (Some((program, arguments)), Some(kv)) = (words.split_first(), &event.kv) else { return Ok(()) };
+    let mut command = Command::new(program);
+    command.args(arguments).stdin(Stdio::null()).envs([
+        ("ETCD_WATCH_REVISION", revision.to_string()),
+        ("ETCD_WATCH_EVENT_TYPE", go::quoted(event.r#type().as_str_name().as_bytes())),
+        ("ETCD_WATCH_KEY", go::quoted(&kv.key)),
+        ("ETCD_WATCH_VALUE", go::quoted(&kv.value)),
+    ]);
+    // On a thread, because the connection must answer pings meanwhile.
+    let ran = tokio::task::spawn_blocking(move || command.status()).await.unwrap_or_else(|error| Err(error.into()));
+    let cause = match ran {
+        Ok(status) if status.success() => return Ok(()),
+        Ok(status) => status.to_string(),
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::error(format!("command failed: {}, at revision {}: {cause}", program.display(), kv.mod_revision)))
 }
 
 /// A watch that ended because its next revision was compacted.

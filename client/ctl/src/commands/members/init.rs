@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use super::wait::{Goal, wait_until};
 use crate::failure::{Failure, warn};
+use crate::flags::values::positive_duration;
 use crate::input;
 use crate::output::{ByteStyle, Object, Simple, Tabular, go, to_json};
 use crate::session::Session;
@@ -53,7 +54,7 @@ pub(crate) struct InitArgs {
     #[arg(long, value_name = "URL", groups = ["source", "archive"], conflicts_with = "keep_revisions")]
     pub(crate) follow: Option<String>,
     /// Stay this far behind the primary, so that the secondary can be promoted at a time before a mistake
-    #[arg(long, value_name = "DURATION", requires = "follow", value_parser = go::parse_duration)]
+    #[arg(long, value_name = "DURATION", requires = "follow", value_parser = positive_duration)]
     pub(crate) follow_delay: Option<Duration>,
     /// The old cluster or the primary, if the archive has several: its ID, or its timeline
     #[arg(long, value_name = "ID", requires = "archive")]
@@ -80,7 +81,7 @@ pub(crate) struct InitArgs {
     #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
     pub(crate) cluster_id: Option<u64>,
     /// How long to wait for members that do not answer yet. A restore may take longer
-    #[arg(long, default_value = "15s", value_parser = go::parse_duration)]
+    #[arg(long, default_value = "15s", value_parser = positive_duration)]
     pub(crate) timeout: Duration,
     /// CA of the members' peer certificates [default: --cacert]
     #[arg(long, env = "HOLDFASTCTL_PEER_CACERT", value_name = "FILE")]

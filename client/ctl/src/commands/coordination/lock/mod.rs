@@ -21,7 +21,7 @@ use holdfast_client::Error;
 use holdfast_client::proto::etcdserverpb::RangeResponse;
 
 use crate::failure::{Failure, warn};
-use crate::flags::values::bytes;
+use crate::flags::values::{bytes, ttl_s};
 use crate::interruption::Interruptions;
 use crate::output::keys::{Listing, ValueStyle};
 use crate::session::Session;
@@ -67,8 +67,8 @@ impl NameArgs {
 pub(crate) struct LockArgs {
     #[command(flatten)]
     name: NameArgs,
-    /// TTL in seconds: without renewal, the lock is released after this time
-    #[arg(long, default_value_t = 10)]
+    /// In seconds, or a duration such as 2m: without renewal, the lock is released after this time
+    #[arg(long, default_value_t = 10, value_parser = ttl_s)]
     ttl: i64,
     /// Command to run while the lock is held
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

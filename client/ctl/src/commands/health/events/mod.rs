@@ -7,13 +7,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use holdfast_client::proto::utc_text;
-use holdfast_client::proto::v1::restore_target::Point;
-use holdfast_client::proto::v1::{Event, EventsResponse, RestoreTarget};
+use holdfast_client::proto::v1::{Event, EventsResponse};
+use holdfast_proto::text::parse_past_time;
 
 use self::incident::Incident;
 use self::output::Timeline;
 use crate::failure::{Failure, warn};
-use crate::output::{Format, go, line};
+use crate::output::{Format, line};
 use crate::session::Session;
 
 /// Members that log the same within this time have seen the same thing.
@@ -42,10 +42,10 @@ const KINDS: [&str; 18] = [
 #[derive(Debug, Args)]
 pub(crate) struct EventsArgs {
     /// A local time (14:31, 2025-06-30 14:31, 2025-06-30T14:31:05Z), or a time ago (90m)
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
     from: Option<u64>,
     /// The same [default: now]
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
     to: Option<u64>,
     /// Only these kinds, separated by commas
     #[arg(long, value_delimiter = ',', value_parser = KINDS)]
@@ -58,10 +58,10 @@ pub(crate) struct EventsArgs {
 #[derive(Debug, Args)]
 pub(crate) struct IncidentArgs {
     /// Some minutes before it began: a local time (14:31, 2025-06-30 14:31, 2025-06-30T14:31:05Z), or a time ago (90m)
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
     from: u64,
     /// The same [default: now]
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
     to: Option<u64>,
 }
 
@@ -69,23 +69,12 @@ fn now_unix_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// In Unix seconds.
-fn parse_time(text: &str) -> Result<u64, String> {
-    if let Ok(ago) = go::parse_duration(text) {
-        return Ok(now_unix_s().saturating_sub(ago.as_secs()));
-    }
-    match RestoreTarget::parse(text).map(|target| target.point) {
-        Ok(Some(Point::UnixS(unix_s))) => Ok(unix_s),
-        Err(error) if !error.starts_with("invalid") => Err(error),
-        Ok(_) | Err(_) => Err("expected a time like 14:31 or 2025-06-30T14:31:05Z, or a time ago like 90m".to_owned()),
-    }
-}
-
+/// The times are in Unix milliseconds.
 async fn fetch(session: &Session, from: u64, to: Option<u64>) -> Result<EventsResponse, Failure> {
     if to.is_some_and(|to| to <= from) {
         return Err(Failure::args("--to must be later than --from"));
     }
-    Ok(session.client.events(from * 1000..to.map_or(u64::MAX, |to| to * 1000)).await?)
+    Ok(session.client.events(from..to.unwrap_or(u64::MAX)).await?)
 }
 
 /// Joins what several members have logged alike. Its `member` then lists them.
@@ -121,7 +110,7 @@ pub(crate) async fn events(session: &Session, args: EventsArgs) -> Result<(), Fa
     if omitted > 0 {
         warn(&format!("Note: {omitted} older events are not shown; use --from or --limit"));
     }
-    if args.from.is_some_and(|from| from * 1000 < oldest_unix_ms) {
+    if args.from.is_some_and(|from| from < oldest_unix_ms) {
         warn(&format!("Note: the journal begins at {}", utc_text(oldest_unix_ms)));
     }
     session.printer.show(&Timeline(events))?;
@@ -137,8 +126,8 @@ pub(crate) async fn incident(session: &Session, args: IncidentArgs) -> Result<()
     }
     let EventsResponse { events, silent_members, oldest_unix_ms, .. } = fetch(session, args.from, args.to).await?;
     // The end is exclusive, and requests may have failed in the current second.
-    let to = args.to.unwrap_or_else(|| now_unix_s() + 1);
-    let traffic = session.client.traffic(Duration::from_secs(to.saturating_sub(args.from)), Some(to)).await?;
+    let to = args.to.map_or_else(|| now_unix_s() + 1, |to| to.div_ceil(1000));
+    let traffic = session.client.traffic(Duration::from_secs(to.saturating_sub(args.from / 1000)), Some(to)).await?;
     let incident = Incident { events: merged(events), silent_members, journal_begins_unix_ms: oldest_unix_ms, traffic };
     line(incident.markdown().trim_end())
 }

@@ -68,17 +68,18 @@ pub(crate) async fn history(session: &Session, args: HistoryArgs) -> Result<(), 
             _ => i64::MAX,
         },
         has_creation: false,
+        lacks_earlier: false,
         is_missing: false,
         has_undated: false,
         end: None,
     };
     let note =
         search.run(&HistoryRequest { keys_only: args.keys_only, serializable, ..HistoryRequest::default() }).await;
-    let is_empty = search.printer.finish()?;
+    search.printer.complete(None)?;
     if search.has_undated {
         warn("Note: versions without a recorded time are shown, although they may be outside the period");
     }
-    if let Some(note) = note?.or(is_empty.then(|| "no version of this key was found".to_owned())) {
+    if let Some(note) = note?.or(search.printer.is_empty().then(|| "no version of this key was found".to_owned())) {
         warn(&format!("Note: {note}"));
     }
     Ok(())
@@ -106,6 +107,8 @@ struct VersionSearch<'a> {
     /// All versions from this revision on have been read.
     before_revision: i64,
     has_creation: bool,
+    /// The last version that was shown is no creation, so there are earlier ones.
+    lacks_earlier: bool,
     /// Neither the cluster nor the newest base has a version. The key may be mistyped.
     is_missing: bool,
     /// A version was shown although its time, which the period needs, is unknown.
@@ -138,8 +141,10 @@ impl VersionSearch<'_> {
             None if self.is_missing && self.from.is_none() && self.before_revision > 1 => {
                 "no version of this key was found since the archive's newest base; --from searches earlier ones"
             }
-            None if self.printer.is_waiting() && self.before_revision <= 1 => "the archive has no earlier versions",
-            None if self.printer.is_waiting() => "earlier versions are compacted; --from reads the archive",
+            None if self.lacks_earlier && self.before_revision <= 1 => "the archive has no earlier versions",
+            None if self.lacks_earlier && self.from.is_none() => {
+                "earlier versions are compacted; --from reads the archive"
+            }
             None if self.has_creation && self.from.is_none() && self.before_revision > 1 => {
                 "if the key existed and was deleted before this creation, --from finds that in the archive"
             }
@@ -179,16 +184,16 @@ impl VersionSearch<'_> {
             // At least one less, so that the search ends whatever a member sends.
             let next = page.next_before_revision.min(self.before_revision - 1);
             self.add(page.versions)?;
-            self.is_missing = !self.printer.is_waiting();
+            self.is_missing = self.printer.is_empty();
             self.before_revision = self.before_revision.min(next);
         }
         Ok(None)
     }
 
     async fn read_base(&mut self) -> Result<ArchivedHistory, Error> {
-        if let (None, Some(RevisionOrTime::UnixS(unix_s))) = (self.revision_before_from, self.from) {
+        if let (None, Some(RevisionOrTime::UnixMs(unix_ms))) = (self.revision_before_from, self.from) {
             let bases = self.client.list_archive(|_| {}).await?.bases;
-            let base = bases.iter().rfind(|base| base.created_unix_ms / 1000 < unix_s);
+            let base = bases.iter().rfind(|base| base.created_unix_ms < unix_ms);
             self.revision_before_from = Some(base.map_or(0, |base| base.revision));
         }
         let (key, before_revision) = (self.key.clone().into(), self.before_revision);
@@ -203,26 +208,26 @@ impl VersionSearch<'_> {
 
     fn needs_earlier(&self) -> bool {
         let is_in_period = match self.from {
-            None if self.has_creation || (self.is_missing && !matches!(self.to, RevisionOrTime::UnixS(_))) => {
+            None if self.has_creation || (self.is_missing && !matches!(self.to, RevisionOrTime::UnixMs(_))) => {
                 return false;
             }
             None => true,
             Some(RevisionOrTime::Revision(first)) => self.before_revision > first,
-            Some(RevisionOrTime::UnixS(_)) => self.before_revision > self.revision_before_from.unwrap_or(0) + 1,
+            Some(RevisionOrTime::UnixMs(_)) => self.before_revision > self.revision_before_from.unwrap_or(0) + 1,
         };
-        let is_wanted = self.printer.is_waiting() || (is_in_period && self.left > 0);
+        let is_wanted = self.printer.is_waiting() || (is_in_period && (self.left > 0 || self.lacks_earlier));
         is_wanted && self.end.is_none() && self.before_revision > 1
     }
 
     /// One more than is shown, for the difference of the last.
     fn page_limit(&self) -> u32 {
-        if matches!(self.to, RevisionOrTime::UnixS(_)) { 0 } else { self.left.saturating_add(1) }
+        if matches!(self.to, RevisionOrTime::UnixMs(_)) { 0 } else { self.left.saturating_add(1) }
     }
 
     fn add(&mut self, versions: Vec<KeyVersion>) -> Result<(), Failure> {
         for next in versions {
             self.before_revision = self.before_revision.min(version::revision(&next));
-            if matches!(self.to, RevisionOrTime::UnixS(_)) && is_before(&next, self.to) == Some(false) {
+            if matches!(self.to, RevisionOrTime::UnixMs(_)) && is_before(&next, self.to) == Some(false) {
                 continue;
             }
             self.printer.complete(Some(&next))?;
@@ -234,6 +239,7 @@ impl VersionSearch<'_> {
             self.left -= 1;
             self.has_undated |= [self.to].into_iter().chain(self.from).any(|point| is_before(&next, point).is_none());
             self.has_creation |= version::is_creation(&next);
+            self.lacks_earlier = !version::is_creation(&next);
             self.printer.begin(next)?;
         }
         Ok(())
@@ -244,6 +250,6 @@ impl VersionSearch<'_> {
 fn is_before(version: &KeyVersion, point: RevisionOrTime) -> Option<bool> {
     match point {
         RevisionOrTime::Revision(revision) => Some(version::revision(version) < revision),
-        RevisionOrTime::UnixS(unix_s) => version.author.as_ref().map(|author| author.unix_ms / 1000 < unix_s),
+        RevisionOrTime::UnixMs(unix_ms) => version.author.as_ref().map(|author| author.unix_ms < unix_ms),
     }
 }

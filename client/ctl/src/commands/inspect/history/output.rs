@@ -42,9 +42,8 @@ impl<'a> VersionPrinter<'a> {
         self.session.printer.show(&VersionDiff { version: &version, earlier, has_values: self.has_values })
     }
 
-    /// Returns whether there was no version.
-    pub(super) fn finish(mut self) -> Result<bool, Failure> {
-        self.complete(None).map(|()| self.is_empty)
+    pub(super) fn is_empty(&self) -> bool {
+        self.is_empty
     }
 }
 

@@ -19,8 +19,9 @@ use self::sample::{By, Sample};
 use self::screen::Screen;
 use crate::failure::{Failure, warn};
 use crate::flags::values::bytes;
+use crate::flags::values::positive_duration;
 use crate::interruption::Interruptions;
-use crate::output::{Format, go, line};
+use crate::output::{Format, line};
 use crate::session::Session;
 
 pub(crate) const HELP: &str = "\
@@ -53,8 +54,9 @@ pub(crate) struct TopArgs {
 }
 
 fn parse_period_s(text: &str) -> Result<u32, String> {
-    let period_s = u32::try_from(go::parse_duration(text)?.as_secs()).ok();
-    period_s.filter(|period_s| (1..=PERIOD_S_MAX).contains(period_s)).ok_or_else(|| "use 1s to 1h".to_owned())
+    let period = positive_duration(text)?;
+    let period_s = u32::try_from(period.as_secs()).ok().filter(|_| period.subsec_nanos() == 0);
+    period_s.filter(|period_s| *period_s <= PERIOD_S_MAX).ok_or_else(|| "use 1s to 1h, in whole seconds".to_owned())
 }
 
 pub(crate) async fn top(session: &Session, args: TopArgs) -> Result<(), Failure> {

@@ -7,15 +7,17 @@ use crate::commands::keys::del::{DelArgs, del_of};
 use crate::commands::keys::get::{GetArgs, get_of};
 use crate::commands::keys::put::{PutArgs, put_of};
 use crate::failure::Failure;
+use crate::output::go::parse_quoted;
 
 /// One comparison: `target("key") operator "operand"`.
 pub(crate) fn parse_compare(line: &str) -> Result<Compare, String> {
     let malformed = || format!(r#"malformed comparison: {line}; write it like mod("key") > "0""#);
     let (target, rest) = line.split_once('(').ok_or_else(malformed)?;
-    let (key, rest) = quoted(rest).ok_or_else(malformed)?;
+    let quoted = |text| parse_quoted(str::trim_start(text)).map_err(|problem| format!("{} ({problem})", malformed()));
+    let (key, rest) = quoted(rest)?;
     let rest = rest.trim_start().strip_prefix(')').ok_or_else(malformed)?.trim_start();
     let (operator, rest) = rest.split_at(rest.find('"').ok_or_else(malformed)?);
-    let (operand, rest) = quoted(rest).ok_or_else(malformed)?;
+    let (operand, rest) = quoted(rest)?;
     if !rest.trim().is_empty() {
         return Err(malformed());
     }
@@ -38,7 +40,11 @@ pub(crate) fn parse_compare(line: &str) -> Result<Compare, String> {
         other => return Err(format!("malformed comparison: {line} (unknown target {other})")),
     };
     let number = String::from_utf8_lossy(&operand);
+    // A negative lease ID is printed in two's complement.
+    let as_lease =
+        |error| u64::from_str_radix(&number, 16).ok().filter(|_| radix == 16).map(u64::cast_signed).ok_or(error);
     let number = i64::from_str_radix(&number, radix)
+        .or_else(as_lease)
         .map_err(|_| format!("malformed comparison: {line} ({number:?} is not a number in base {radix})"))?;
     match operator {
         "=" => Ok(subject.equal(number)),
@@ -90,7 +96,7 @@ fn words(line: &str) -> Result<Vec<Vec<u8>>, String> {
     let mut rest = line.trim_start();
     while !rest.is_empty() {
         let (word, after) = if rest.starts_with('"') {
-            quoted(rest).ok_or_else(|| format!("unclosed quote: {rest}"))?
+            parse_quoted(rest)?
         } else if let Some(raw) = rest.strip_prefix('\'') {
             let (word, after) = raw.split_once('\'').ok_or_else(|| format!("unclosed quote: {rest}"))?;
             (word.as_bytes().to_vec(), after)
@@ -98,38 +104,13 @@ fn words(line: &str) -> Result<Vec<Vec<u8>>, String> {
             let (word, after) = rest.split_at(rest.find(char::is_whitespace).unwrap_or(rest.len()));
             (word.as_bytes().to_vec(), after)
         };
+        if after.starts_with(|letter: char| !letter.is_whitespace()) {
+            return Err(format!("text after a closing quote: {after}; add a blank, or quote the whole word"));
+        }
         words.push(word);
         rest = after.trim_start();
     }
     Ok(words)
-}
-
-/// Parses a double-quoted string with Go's escapes at the start of `text`. Also returns the rest.
-fn quoted(text: &str) -> Option<(Vec<u8>, &str)> {
-    let text = text.trim_start().strip_prefix('"')?;
-    let mut word = Vec::new();
-    let mut bytes = text.bytes().enumerate();
-    while let Some((at, byte)) = bytes.next() {
-        match byte {
-            b'"' => return Some((word, &text[at + 1..])),
-            b'\\' => {
-                let (_, escaped) = bytes.next()?;
-                match escaped {
-                    b'n' => word.push(b'\n'),
-                    b't' => word.push(b'\t'),
-                    b'r' => word.push(b'\r'),
-                    b'\\' | b'"' | b'\'' => word.push(escaped),
-                    b'x' => {
-                        let digits = [bytes.next()?.1, bytes.next()?.1];
-                        word.push(u8::from_str_radix(std::str::from_utf8(&digits).ok()?, 16).ok()?);
-                    }
-                    _ => return None,
-                }
-            }
-            _ => word.push(byte),
-        }
-    }
-    None
 }
 
 #[cfg(test)]
@@ -145,6 +126,7 @@ mod tests {
             (r#"m("k")="7""#, Compare::mod_revision("k").equal(7)),
             (r#"ver("k") < "3""#, Compare::version("k").less(3)),
             (r#"create("k") != "0""#, Compare::create_revision("k").not_equal(0)),
+            (r#"lease("k") = "ffffffffffffffff""#, Compare::lease("k").equal(-1)),
             (r#"lease("k") = "1f""#, Compare::lease("k").equal(31)),
             (r#"value("a b") = "x\n\x00\"""#, Compare::value("a b").equal(&b"x\n\0\""[..])),
         ];
@@ -179,7 +161,7 @@ mod tests {
         for (line, op) in cases {
             assert_eq!(parse_operation(line).expect(line), op, "{line}");
         }
-        for line in ["bogus", "put k", r#"put k "v"#, "get"] {
+        for line in ["bogus", "put k", r#"put k "v"#, r#"get "a"b"#, "get"] {
             assert!(parse_operation(line).is_err(), "{line}");
         }
     }

@@ -17,6 +17,7 @@ use tokio::time::sleep;
 use self::output::GamedayReport;
 use super::canary::{Canary, Maintenance, is_healthy, obstacles, standby_risk};
 use crate::failure::{Failure, warn};
+use crate::flags::values::positive_duration;
 use crate::interruption::Interruptions;
 use crate::output::go;
 use crate::session::Session;
@@ -49,13 +50,13 @@ pub(crate) struct GamedayArgs {
     /// The name or ID of the member, or the zone [default: the leader's]
     target: Option<String>,
     /// How long the fault lasts
-    #[arg(long, default_value = "30s", value_parser = go::parse_duration)]
+    #[arg(long, default_value = "30s", value_parser = positive_duration)]
     duration: Duration,
     /// For latency, disk and clock; at most 1m [default: 50ms, for clock 30s]
-    #[arg(long, value_parser = go::parse_duration)]
+    #[arg(long, value_parser = positive_duration)]
     amount: Option<Duration>,
     /// Abort if no request succeeds for this long. A request that fails always aborts
-    #[arg(long, default_value = "2s", value_parser = go::parse_duration)]
+    #[arg(long, default_value = "2s", value_parser = positive_duration)]
     max_gap: Duration,
 }
 

@@ -19,7 +19,8 @@ use super::{Waiting, kept_metadata};
 use crate::commands::members::init::{Attempt, InitArgs, ROOT, parse_cluster_id, try_initialize};
 use crate::commands::members::member::decommission;
 use crate::failure::{Failure, warn};
-use crate::output::{go, line};
+use crate::flags::values::positive_duration;
+use crate::output::line;
 use crate::session::Session;
 
 const JOB_ANNOTATION: &str = "holdfast/job";
@@ -54,7 +55,7 @@ pub(crate) struct ReconcileArgs {
     #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
     replaces: Option<u64>,
     /// Fail if not everything is done by then
-    #[arg(long, default_value = "1h", value_parser = go::parse_duration)]
+    #[arg(long, default_value = "1h", value_parser = positive_duration)]
     job_timeout: Duration,
     #[command(flatten)]
     init: InitArgs,

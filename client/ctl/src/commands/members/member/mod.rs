@@ -54,33 +54,33 @@ pub(crate) enum MemberCommand {
 pub(crate) async fn member(session: &Session, command: MemberCommand) -> Result<(), Failure> {
     let client = &session.client;
     match command {
-        MemberCommand::List => session.printer.show(&known_members(session).await?),
+        MemberCommand::List => session.printer.show_members(&known_members(session).await?),
         MemberCommand::Add { name, peer_urls, learner } => {
             let role = if learner { JoinAs::Learner } else { JoinAs::Voter };
             let answer = client.member_add(peer_urls, role).await?;
-            session.printer.show(&MemberAdded { name, answer })
+            session.printer.show_members(&MemberAdded { name, answer })
         }
         MemberCommand::Decommission { member } => {
             session.printer.reject_table()?;
-            session.printer.show(&decommission(session, &member).await?)
+            session.printer.show_members(&decommission(session, &member).await?)
         }
         MemberCommand::Remove { member } => {
             let id = session.member_id(&member, Prefer::Neither).await?;
             let answer = client.member_remove(id).await?;
             let change = MemberChange::Removed;
-            session.printer.show(&MemberChanged { id, change, header: answer.header, members: answer.members })
+            session.printer.show_members(&MemberChanged { id, change, header: answer.header, members: answer.members })
         }
         MemberCommand::Update { member, peer_urls } => {
             let id = session.member_id(&member, Prefer::Neither).await?;
             let answer = client.member_update(id, peer_urls).await?;
             let change = MemberChange::Updated;
-            session.printer.show(&MemberChanged { id, change, header: answer.header, members: answer.members })
+            session.printer.show_members(&MemberChanged { id, change, header: answer.header, members: answer.members })
         }
         MemberCommand::Promote { member } => {
             let id = session.member_id(&member, Prefer::Learner).await?;
             let answer = client.member_promote(id).await?;
             let change = MemberChange::Promoted;
-            session.printer.show(&MemberChanged { id, change, header: answer.header, members: answer.members })
+            session.printer.show_members(&MemberChanged { id, change, header: answer.header, members: answer.members })
         }
     }
 }

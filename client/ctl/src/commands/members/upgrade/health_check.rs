@@ -7,7 +7,7 @@ use holdfast_client::Client;
 use holdfast_client::proto::v1::TrafficResponse;
 
 use crate::commands::members::canary::{Canary, Observation};
-use crate::output::go;
+use crate::flags::values::positive_duration;
 
 /// A smaller rise of the latency is noise, whatever its factor.
 const LATENCY_RISE_MIN: Duration = Duration::from_millis(20);
@@ -26,12 +26,12 @@ pub(super) struct HealthCheckArgs {
     #[arg(long, value_name = "FACTOR", default_value_t = 3.0, value_parser = parse_positive)]
     max_latency_rise: f64,
     /// Stop if no request of this command succeeds for this long. One that fails always stops it
-    #[arg(long, default_value = "3s", value_parser = go::parse_duration)]
+    #[arg(long, default_value = "3s", value_parser = positive_duration)]
     max_gap: Duration,
 }
 
 fn parse_period(text: &str) -> Result<Duration, String> {
-    Some(go::parse_duration(text)?)
+    Some(positive_duration(text)?)
         .filter(|period| period.as_secs() > 0)
         .ok_or_else(|| "expected at least 1s".to_owned())
 }

@@ -20,8 +20,9 @@ use self::shell::Exit;
 use super::canary::{Canary, Maintenance, is_healthy, obstacles, standby_risk};
 use super::move_leader::move_leader_away;
 use crate::failure::{Failure, warn};
+use crate::flags::values::positive_duration;
 use crate::interruption::Interruptions;
-use crate::output::{ByteStyle, Format, Object, Simple, Tabular, go, line, name_or_id, role_text, to_json};
+use crate::output::{ByteStyle, Format, Object, Simple, Tabular, line, name_or_id, role_text, to_json};
 use crate::session::Session;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -56,7 +57,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "VERSION")]
     to_version: Option<String>,
     /// For the command, and until the member is healthy again
-    #[arg(long, default_value = "5m", value_parser = go::parse_duration)]
+    #[arg(long, default_value = "5m", value_parser = positive_duration)]
     member_timeout: Duration,
     /// At the end, also run `upgrade finish`; then no member can return to the old version
     #[arg(long)]

@@ -18,8 +18,9 @@ use holdfast_client::proto::{ProgressLine, parse_size};
 use holdfast_client::{Client, Priority};
 
 use crate::failure::Failure;
+use crate::flags::values::positive_duration;
 use crate::interruption::Interruptions;
-use crate::output::{counted, go};
+use crate::output::counted;
 use crate::session::Session;
 
 #[derive(Clone, Copy, Debug, Args)]
@@ -28,7 +29,7 @@ struct PaceArgs {
     #[arg(long, default_value = "10MiB", value_name = "SIZE", value_parser = parse_size)]
     rate: u64,
     /// How long to repeat a request while the cluster is overloaded or does not answer
-    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = go::parse_duration)]
+    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = positive_duration)]
     timeout: Duration,
 }
 

@@ -24,7 +24,7 @@ use holdfast_client::{Client, Error};
 use self::output::{Outcome, Report, next_steps};
 use super::retry::{RETRY_INTERVAL, is_transient, repeat};
 use crate::failure::{Failure, warn};
-use crate::output::go;
+use crate::flags::values::positive_duration;
 use crate::session::Session;
 
 pub(crate) const HELP: &str = "\
@@ -64,7 +64,7 @@ pub(crate) enum MigrateCommand {
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct RetryArgs {
     /// How long to repeat a step while the cluster or etcd does not answer
-    #[arg(long, default_value = "1m", value_parser = go::parse_duration)]
+    #[arg(long, default_value = "1m", value_parser = positive_duration)]
     timeout: Duration,
 }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use holdfast_client::proto::v1::SourceLogin;
 use holdfast_client::{Login, Tls};
+use holdfast_proto::text::{Endpoint, Transport, parse_endpoint};
 
 use crate::failure::Failure;
 use crate::flags::parse_login;
@@ -54,7 +55,7 @@ impl SourceArgs {
             return Err(Failure::args("--prefix is empty; omit it to move everything"));
         }
         let tls = self.tls();
-        let endpoints = self.from.iter().map(|endpoint| to_url(endpoint.trim(), tls.is_some()));
+        let endpoints = self.from.iter().map(|endpoint| to_url(endpoint, tls.is_some()));
         let endpoints = endpoints.collect::<Result<_, _>>()?;
         tls.as_ref().map(Tls::check).transpose()?;
         let login = self.from_user.filter(|user| !user.is_empty()).map(|given| {
@@ -81,14 +82,14 @@ impl SourceArgs {
 }
 
 pub(super) fn to_url(endpoint: &str, has_tls: bool) -> Result<String, Failure> {
-    match endpoint.trim_end_matches('/').split_once("://") {
-        None if endpoint.is_empty() => Err(Failure::args("empty endpoint in --from")),
-        None => Ok(format!("{}://{endpoint}", if has_tls { "https" } else { "http" })),
-        Some(("http", _)) if has_tls => Err(Failure::args(format!(
+    match parse_endpoint(endpoint).map_err(|why| Failure::args(format!("invalid --from: {why}")))? {
+        Endpoint { transport: Transport::Unix { .. }, .. } => {
+            Err(Failure::args(format!("unsupported scheme in --from: {endpoint}; use http:// or https://")))
+        }
+        Endpoint { has_tls: Some(false), .. } if has_tls => Err(Failure::args(format!(
             "TLS files for an endpoint without TLS: {endpoint}; use https://, or remove --from-cacert and --from-cert"
         ))),
-        Some((scheme @ ("http" | "https"), address)) => Ok(format!("{scheme}://{address}")),
-        Some(_) => Err(Failure::args(format!("unsupported scheme in --from: {endpoint}; use http:// or https://"))),
+        parsed => Ok(Endpoint { has_tls: parsed.has_tls.or(Some(has_tls)), ..parsed }.to_string()),
     }
 }
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use clap::Args;
+use holdfast_client::proto::cluster_text;
+use holdfast_client::proto::v1::ReplicationStatus;
 use holdfast_client::proto::v1::promote_request::Force;
 use holdfast_client::proto::v1::replication_status::Role;
-use holdfast_client::proto::v1::restore_target::Point;
-use holdfast_client::proto::v1::{ReplicationStatus, RestoreTarget};
-use holdfast_client::proto::{cluster_text, utc_text};
+use holdfast_proto::text::{exact_utc_text, parse_past_time};
 use tokio::time::{sleep, timeout};
 
 use super::output::{Outcome, name};
@@ -31,7 +31,7 @@ pub(super) struct ForceArgs {
     pub(super) force: bool,
     /// Keep only the writes before this time: 14:31 (today, local), 2025-06-30T14:31:05Z, or latest. Required on a
     /// delayed secondary
-    #[arg(long, value_name = "TIME", num_args = 1..=2, requires = "force")]
+    #[arg(long, value_name = "TIME", num_args = 1..=3, requires = "force")]
     at: Vec<String>,
     /// The least revision to continue at, if the clock gives none above those issued
     #[arg(long, value_name = "N", requires = "force", value_parser = clap::value_parser!(i64).range(1..))]
@@ -44,14 +44,10 @@ pub(super) struct ForceArgs {
 impl ForceArgs {
     /// 0 for all writes.
     fn at_unix_ms(&self) -> Result<u64, Failure> {
-        if self.at.is_empty() {
-            return Ok(0);
-        }
-        match RestoreTarget::parse(&self.at.join(" ")).map(|target| target.point) {
-            Ok(None) => Ok(0),
-            Ok(Some(Point::UnixS(unix_s))) => Ok((unix_s * 1000).max(1)),
-            Ok(Some(Point::Revision(_))) => Err(Failure::args("--at: a revision is not supported; use a time")),
-            Err(wrong) => Err(Failure::args(format!("--at: {}", wrong.replace("revision 1234, ", "")))),
+        match self.at.join(" ").as_str() {
+            "" if self.at.is_empty() => Ok(0),
+            "latest" => Ok(0),
+            time => Ok(parse_past_time(time).map_err(|wrong| Failure::args(format!("--at: {wrong}")))?.max(1)),
         }
     }
 }
@@ -98,12 +94,12 @@ fn consequences(status: &ReplicationStatus, preview: &ReplicationStatus, at_unix
         format!("This makes cluster {} the primary by force. It is {}.", name(status), status.role_text()),
         // A delayed secondary knows the revision only once it has applied the writes.
         match fork.last_revision {
-            0 => format!("  Kept:          the writes before {}", utc_text(fork.complete_unix_ms)),
+            0 => format!("  Kept:          the writes before {}", exact_utc_text(fork.complete_unix_ms)),
             revision => format!("  Kept:          revisions up to {revision}"),
         },
         format!(
             "  Lost at most:  the writes acknowledged since {} ({} ago)",
-            utc_text(fork.complete_unix_ms),
+            exact_utc_text(fork.complete_unix_ms),
             seconds(age_ms)
         ),
         format!("  Continues at:  revision {}, or a little higher as the clock advances", fork.first_revision),
@@ -150,7 +146,7 @@ fn outcome(status: ReplicationStatus) -> Outcome {
             "Revision {} is followed by {}. No write from before {} is lost.",
             fork.last_revision,
             fork.first_revision,
-            utc_text(fork.complete_unix_ms)
+            exact_utc_text(fork.complete_unix_ms)
         ),
         if outcome.status.is_fork_marked {
             "The old primary's archive is marked: that cluster stops accepting writes as soon as it reads the mark."

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use holdfast_client::proto::v1::MigrationPhase;
+use holdfast_proto::text::parse_duration;
 
 use super::pages::V2Api;
 use super::survey::{SourceFacts, TargetFacts};
@@ -186,7 +187,7 @@ impl Findings<'_> {
             }
             // A bare number is hours.
             Some(time) => {
-                let time = go::parse_duration(&format!("{time}h")).or_else(|_| go::parse_duration(time));
+                let time = parse_duration(&format!("{time}h")).or_else(|_| parse_duration(time));
                 time.ok().filter(|time| !time.is_zero())
             }
         };
