@@ -263,10 +263,25 @@ pub fn peer_routes(clients: &ClientServices, gate: PeerGate, raft: RaftService, 
 /// Serves gRPC and plain HTTP on one port.
 pub fn with_http(grpc: net::Handler, http: axum::Router) -> net::Handler {
     let http = net::Handler::from(http.fallback(async || (http::StatusCode::NOT_FOUND, "404 page not found\n")));
-    net::Handler::new(move |request| {
-        let is_grpc = request.method() == http::Method::POST && net::is_grpc(request.headers());
-        if is_grpc { &grpc } else { &http }.handle(request)
+    net::Handler::new(move |mut request| {
+        if request.method() == http::Method::POST && net::is_grpc(request.headers()) {
+            return grpc.handle(request);
+        }
+        if let Some(uri) = with_single_slashes(request.uri()) {
+            *request.uri_mut() = uri;
+        }
+        http.handle(request)
     })
+}
+
+/// Clients append a path to an endpoint that ends in a slash, and etcd accepts that. `None` if nothing changes.
+fn with_single_slashes(uri: &http::Uri) -> Option<http::Uri> {
+    let mut path: Vec<u8> = uri.path().contains("//").then(|| uri.path().into())?;
+    path.dedup_by(|one, other| *one == b'/' && *other == b'/');
+    path.extend(uri.query().into_iter().flat_map(|query| format!("?{query}").into_bytes()));
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(path.try_into().ok()?);
+    http::Uri::from_parts(parts).ok()
 }
 
 /// Names the method in the error for a call that no service has.

@@ -91,7 +91,7 @@ pub fn routes(grpc: &net::Handler, limits: &Limits, metrics: &Metrics) -> Router
 
 /// Whether the path belongs to the JSON API.
 pub fn is_for(path: &str) -> bool {
-    path.starts_with("/v3/") || path.starts_with("/v3beta/")
+    path.trim_start_matches('/').split_once('/').is_some_and(|(first, _)| matches!(first, "v3" | "v3beta"))
 }
 
 /// Rejects a request to the JSON API without reading it.

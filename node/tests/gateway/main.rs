@@ -4,6 +4,7 @@
 //! script.rs   tests/gateway/scripts/*.txt: requests with the answers of a real etcd
 //! streams.rs  cases that scripts cannot express: slow readers, disconnecting clients, a stopping node
 //! health.rs   gRPC health checking and reflection on the same port
+//! paths.rs    paths with repeated slashes, which etcd redirects
 //! range_stream.rs  KV.RangeStream, which is not available as JSON
 //! ```
 //!
@@ -18,6 +19,7 @@
 mod command;
 mod compare;
 mod health;
+mod paths;
 mod range_stream;
 mod script;
 mod server;
