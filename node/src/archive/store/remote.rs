@@ -91,9 +91,12 @@ impl Client {
     /// Blocks.
     fn options_text(&self) -> Result<String, String> {
         let Some(path) = &self.location.options_file else { return Ok(String::new()) };
-        read_file(&RealDisk, path, OPTIONS_BYTES_MAX)
-            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-            .map_err(|error| format!("options file unreadable: {}: {error}", path.display()))
+        let text = match read_file(&RealDisk, path, OPTIONS_BYTES_MAX + 1) {
+            Ok(bytes) if bytes.len() as u64 > OPTIONS_BYTES_MAX => Err(format!("more than {OPTIONS_BYTES_MAX} bytes")),
+            Ok(bytes) => holdfast_proto::text::decode(&bytes),
+            Err(error) => Err(error.to_string()),
+        };
+        text.map_err(|reason| format!("options file unreadable: {}: {reason}", path.display()))
     }
 }
 
@@ -103,20 +106,37 @@ type StoreOption = (usize, String, String);
 /// Lines of `NAME=value`, as in the environment files of systemd and shells. Those after a line `[PREFIX]` count only
 /// for a `url` at or below that prefix, because the archive of another region may need another login.
 fn parse_options(text: &str, url: &str) -> Result<Vec<StoreOption>, String> {
-    let lines = (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    let lines = (1..).zip(text.lines().flat_map(|line| line.split('\r')).map(str::trim));
     let (mut options, mut is_for_url) = (Vec::new(), true);
-    for (number, line) in lines {
-        if let Some(prefix) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
+    for (number, line) in lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
+        if let Some(prefix) = without_comment(line).strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
             let rest = url.strip_prefix(prefix.trim().trim_end_matches('/'));
             is_for_url = rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
             continue;
         }
         let pair = line.trim_start_matches("export ").split_once('=');
         let (name, value) = pair.ok_or_else(|| format!("invalid options file: line {number} is not NAME=value"))?;
-        let value = value.trim().trim_matches(['"', '\'']).to_owned();
-        options.extend(is_for_url.then(|| (number, name.trim().to_ascii_lowercase(), value)));
+        let value = unquoted(value).ok_or_else(|| format!("invalid options file: line {number} has an open quote"))?;
+        options.extend(is_for_url.then(|| (number, name.trim().to_ascii_lowercase(), value.to_owned())));
     }
     Ok(options)
+}
+
+/// As in a shell, a comment begins with a `#` that follows a space.
+fn without_comment(text: &str) -> &str {
+    let start = text.match_indices('#').map(|(at, _)| at).find(|at| text[..*at].ends_with(char::is_whitespace));
+    text[..start.unwrap_or(text.len())].trim()
+}
+
+/// A value without its quotes and its comment. Unlike in a shell, `$` and `\` are plain, because secrets and JSON have
+/// them.
+fn unquoted(value: &str) -> Option<&str> {
+    let Some(quote) = value.trim_start().chars().next().filter(|first| matches!(first, '"' | '\'')) else {
+        return Some(without_comment(value));
+    };
+    let rest = &value.trim_start()[1..];
+    let (end, _) = rest.match_indices(quote).find(|(at, _)| without_comment(&rest[at + 1..]).is_empty())?;
+    Some(&rest[..end])
 }
 
 /// The URL of the bucket, and the prefix in it.
@@ -355,6 +375,22 @@ mod tests {
         let error = connect("s3://bucket", &parse_options("\nc2VjcmV0==").unwrap()).unwrap_err();
         assert_eq!(error, "invalid options file: unknown name in line 2");
         assert_eq!(parse_options("secret").unwrap_err(), "invalid options file: line 1 is not NAME=value");
+    }
+
+    #[test]
+    fn options_file_may_have_comments_and_be_saved_by_windows() {
+        let text = "\u{feff}A=eu # region\r\nB = 'x # y' # it's quoted\r\nC=#a$b#\\\r\nD= # none\r\nE={\"a\": 1}\r\n\
+            [s3://other] # east\r\nA=us\r\n";
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let location = StoreLocation { options_file: Some(file.path().into()), ..StoreLocation::new("") };
+        let client = Client { location, connected: Mutex::default() };
+        for bytes in [text.into(), text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>()] {
+            std::fs::write(&file, bytes).unwrap();
+            let options = parse_options(&client.options_text().unwrap(), "").unwrap();
+            let options: Vec<_> = options.iter().map(|(_, name, value)| format!("{name}={value}")).collect();
+            assert_eq!(options, ["a=eu", "b=x # y", "c=#a$b#\\", "d=", "e={\"a\": 1}"]);
+        }
+        assert_eq!(parse_options("A=\"secret", "").unwrap_err(), "invalid options file: line 1 has an open quote");
     }
 
     #[tokio::test]
