@@ -20,7 +20,7 @@ config: {}
 
 # Cannot be changed after the installation.
 persistence:
-  # In Gi or Ti. The quota is a tenth of it, unless `config` has quota-backend-bytes.
+  # Like 20Gi, 500GB or 1.5Ti. The quota is a tenth of it, unless `config` has quota-backend-bytes.
   size: 20Gi
   storageClass: ""
 

@@ -57,7 +57,10 @@ step_render() {
     prints 'peer port' helm template db "$chart" --set tls.peer.enabled=false
     prints replicaCount helm template db "$chart" --set replicaCount=3
     prints 'set tls.client.enabled' helm template db "$chart" "${open[@]}" --set tls.client.requireCertificate=true
-    prints 'init.follow.from' helm template db "$chart" --set init.follow.delay=1h
+    prints 'init.follow.from' helm template db "$chart" --set init.follow.delay=1d
+    prints retention helm template db "$chart" --set-string archive.retention=7
+    prints 'quota-backend-bytes=157286MiB' helm template db "$chart" --set persistence.size=1.5TiB,job.timeout=90min
+    prints 'preferred-leader-zones=a,b' helm template db "$chart" --set 'config.preferred-leader-zones={a,b}'
     prints 'excludes init.restore' helm template db "$chart" --set init.follow.from=/a,init.restore.from=/a
     prints 'archive of its own' helm template db "$chart" --set init.follow.from=/a,archive.url=/a/
     prints 'set auth.existingSecret' helm template db "$chart" --set init.follow.from=/a

@@ -2,8 +2,10 @@
 {{- $name := include "holdfast.name" . -}}
 {{- $readsNode := eq .Values.zones.source "node" -}}
 
-{{- $size := .Values.persistence.size -}}
-{{- $sizeMiB := mul (regexFind "[0-9]+" $size) (hasSuffix "Ti" $size | ternary 1048576 1024) -}}
+{{- /* Kubernetes writes a size without its B. */ -}}
+{{- $size := nospace .Values.persistence.size | trimSuffix "B" -}}
+{{- $unitBytes := get (dict "G" 1e9 "T" 1e12 "Gi" 1073741824 "Ti" 1099511627776) (regexFind "[GT]i?" $size) -}}
+{{- $sizeMiB := div (mulf (regexFind "[0-9.]+" $size) $unitBytes | int64) 1048576 -}}
 {{- $flags := dict "quota-backend-bytes" (printf "%dMiB" (div $sizeMiB 10)) -}}
 {{- with .Values.archive }}{{ if .url -}}
   {{- $flags = merge $flags (dict "archive-url" .url "archive-retention" .retention) -}}
@@ -18,6 +20,7 @@
 {{- range $flag, $value := .Values.config -}}
   {{- /* Helm reads numbers as floats, and would print large ones with an exponent. */ -}}
   {{- $flags = set $flags $flag (kindIs "float64" $value | ternary (int64 $value) $value) -}}
+  {{- if kindIs "slice" $value }}{{ $flags = set $flags $flag (join "," $value) }}{{ end -}}
 {{- end -}}
 
 apiVersion: apps/v1
