@@ -35,7 +35,10 @@ initial-advertise-peer-urls: http://n1.example.internal:2380
 
 # The peer URLs of the members, and the name of the cluster; the same on all. An empty member joins that cluster, or
 # waits until `holdfastctl init` creates it.
-join: http://n1.example.internal:2380,http://n2.example.internal:2380,http://n3.example.internal:2380
+join:
+  - http://n1.example.internal:2380
+  - http://n2.example.internal:2380
+  - http://n3.example.internal:2380
 initial-cluster-token: holdfast-prod
 
 # Whether a learner is promoted to voter automatically once it has been in sync for three seconds. By default an
@@ -48,15 +51,15 @@ initial-cluster-token: holdfast-prod
 # Time between the comparisons of all members' data; 0: only on request.
 # scrub-interval: 24h
 
-# In milliseconds. The heartbeat interval should be at least three times the slowest round trip between zones plus an
+# The heartbeat interval should be at least three times the slowest round trip between zones plus an
 # fsync. Without a heartbeat, a member starts an election after 1 to 1.5 times election-timeout, which must be at least
 # three heartbeats.
-heartbeat-interval: 100
-election-timeout: 400
+heartbeat-interval: 100ms
+election-timeout: 400ms
 
-# Size of the state, in bytes, at which writes that need space are rejected (alarm NOSPACE) until there is space again.
+# Size of the state at which writes that need space are rejected (alarm NOSPACE) until there is space again.
 # The same happens if a quorum of members has less than 256 MiB of free disk space. Use a tenth of the disk at most.
-quota-backend-bytes: 8589934592
+quota-backend-bytes: 8GiB
 
 # Memory that this member divides between caches, requests and responses; see docs/operate/memory.md. By default that of
 # the machine, or the limit of the cgroup. Set it if other programs share that memory.

@@ -35,10 +35,11 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue};
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use holdfast_base::env::{make_files_private, raise_open_files_limit};
 use holdfast_node::api::{ETCD_VERSION, HOLDFAST_VERSION};
-use holdfast_node::config::{FlagKind, FlagSpec, SETTINGS};
+use holdfast_node::config::{CompatMode, FlagSpec};
 
 /// The process ended as requested.
 pub const EXIT_OK: u8 = 0;
@@ -122,26 +123,17 @@ fn serve_command() -> Command {
                 .hide(true)
                 .help("Stop when standard input ends"),
         )
-        .args(SETTINGS.iter().map(argument))
-}
-
-fn argument(setting: &'static FlagSpec) -> Arg {
-    let argument = Arg::new(setting.name)
-        .long(setting.name)
-        .value_name(setting.placeholder)
-        .help(setting.help)
-        .help_heading(setting.group)
-        .allow_hyphen_values(true);
-    match setting.kind {
-        FlagKind::Value | FlagKind::Duration => argument,
-        // `--flag` and `--flag=false`, but not `--flag false`, as in Go programs.
-        FlagKind::Switch => argument.num_args(0..=1).require_equals(true).default_missing_value("true"),
-    }
+        // As text, which is parsed together with that of the other sources.
+        .args(CompatMode::Holdfast.settings().map(|setting| setting.arg.clone().value_parser(value_parser!(String))))
 }
 
 fn flags_of(matches: &ArgMatches) -> Vec<(&'static str, String)> {
-    let given = |setting: &'static FlagSpec| Some((setting.name, matches.get_one::<String>(setting.name)?.clone()));
-    SETTINGS.iter().filter_map(given).collect()
+    let given = |setting: FlagSpec| {
+        let id = setting.arg.get_id().as_str();
+        let text = matches.get_one::<String>(id)?;
+        (matches.value_source(id) == Some(ValueSource::CommandLine)).then(|| (setting.name, text.clone()))
+    };
+    CompatMode::Holdfast.settings().filter_map(given).collect()
 }
 
 fn version_text() -> String {

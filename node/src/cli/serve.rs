@@ -102,7 +102,7 @@ fn read(path: &Path) -> Result<String, ConfigError> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(unreadable(format!("configuration file too large: more than {FILE_BYTES_MAX} bytes")));
     }
-    String::from_utf8(bytes).map_err(|_| unreadable("configuration file is not UTF-8".to_owned()))
+    holdfast_proto::text::decode(&bytes).map_err(unreadable)
 }
 
 async fn serve(config: Config, journal: Journal, stop_trigger: StopTrigger) -> u8 {

@@ -3,6 +3,8 @@
 //! A program called `etcd` replaces an etcd binary. It accepts etcd's flags and uses etcd's defaults where they differ
 //! from ours.
 
+use holdfast_base::types::Limits;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompatMode {
     Holdfast,
@@ -22,6 +24,13 @@ impl CompatMode {
         match self {
             CompatMode::Holdfast => "holdfast-cluster",
             CompatMode::Etcd => "etcd-cluster",
+        }
+    }
+
+    pub fn quota_bytes(self) -> u64 {
+        match self {
+            CompatMode::Holdfast => Limits::default().quota_bytes_max,
+            CompatMode::Etcd => 2 * 1024 * 1024 * 1024,
         }
     }
 

@@ -5,8 +5,8 @@
 
 use super::ConfigError;
 use super::compat_mode::CompatMode;
-use super::flags::{FlagKind, FlagSpec, setting};
 use super::sources::RawValue;
+use super::table::{FlagKind, FlagSpec, setting};
 use super::values;
 
 /// A flag of etcd that Holdfast does not have.
@@ -30,7 +30,7 @@ pub enum EtcdFlagPolicy {
 }
 
 pub enum FlagLookup {
-    Known(&'static FlagSpec),
+    Known(FlagSpec),
     EtcdOnly(&'static EtcdFlag),
     /// One of etcd's experimental flags, unknown here.
     UnknownExperimental,
@@ -64,18 +64,8 @@ impl EtcdFlag {
     /// The warning for the log about a given value, or an error if it is rejected.
     pub fn check_value(&self, given: &RawValue) -> Result<Option<String>, ConfigError> {
         let described = given.describe(self.name);
-        let is_off = match self.kind {
-            FlagKind::Switch => {
-                let switch = values::switch(&given.text).map_err(|expected| ConfigError::Invalid {
-                    setting: described.clone(),
-                    from: Some(given.source.clone()),
-                    given: given.text.clone(),
-                    expected: expected.0,
-                })?;
-                switch == values::Switch::Off
-            }
-            FlagKind::Value | FlagKind::Duration => false,
-        };
+        let is_off = self.kind == FlagKind::Switch
+            && !values::switch(&given.text).map_err(|expected| given.invalid(self.name, expected))?;
         match self.policy {
             EtcdFlagPolicy::AlwaysOn(why) => Ok(is_off.then(|| format!("{described} has no effect: {why}"))),
             _ if is_off => Ok(None),
@@ -128,7 +118,7 @@ pub const ETCD_ONLY_FLAGS: &[EtcdFlag] = &[
     rejected(VALUE, "discovery-proxy", NO_DISCOVERY),
     rejected(VALUE, "discovery-srv", NO_DISCOVERY),
     rejected(VALUE, "discovery-srv-name", NO_DISCOVERY),
-    rejected(VALUE, "discovery-endpoints", NO_DISCOVERY),
+    rejected(FlagKind::List, "discovery-endpoints", NO_DISCOVERY),
     rejected(VALUE, "discovery-token", NO_DISCOVERY),
     ignored(DURATION, "discovery-dial-timeout", DISCOVERY_OPTION),
     ignored(DURATION, "discovery-request-timeout", DISCOVERY_OPTION),

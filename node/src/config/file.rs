@@ -2,42 +2,37 @@
 
 use std::path::Path;
 
-use serde_yaml_ng::{Mapping, Value};
+use serde_json::Value;
 
 use super::ConfigError;
 use super::compat_mode::CompatMode;
 use super::etcd_flags::{FlagLookup, look_up_flag};
-use super::flags::{FlagKind, nearest_name};
+use super::table::{FlagKind, nearest_name};
+use super::yaml::{self, Node};
 
-/// etcd's files have the TLS settings in two sections. Each row: section, key, and the setting.
-const SECTION_KEYS: [(&str, &str, &str); 17] = [
-    ("client-transport-security", "cert-file", "cert-file"),
-    ("client-transport-security", "key-file", "key-file"),
-    ("client-transport-security", "client-cert-auth", "client-cert-auth"),
-    ("client-transport-security", "trusted-ca-file", "trusted-ca-file"),
-    ("client-transport-security", "client-crl-file", "client-crl-file"),
-    ("client-transport-security", "allowed-hostname", "client-cert-allowed-hostname"),
-    ("client-transport-security", "allowed-hostnames", "client-cert-allowed-hostname"),
-    ("client-transport-security", "auto-tls", "auto-tls"),
-    ("peer-transport-security", "cert-file", "peer-cert-file"),
-    ("peer-transport-security", "key-file", "peer-key-file"),
-    ("peer-transport-security", "client-cert-auth", "peer-client-cert-auth"),
-    ("peer-transport-security", "trusted-ca-file", "peer-trusted-ca-file"),
-    ("peer-transport-security", "client-crl-file", "peer-crl-file"),
-    ("peer-transport-security", "allowed-cn", "peer-cert-allowed-cn"),
-    ("peer-transport-security", "allowed-hostname", "peer-cert-allowed-hostname"),
-    ("peer-transport-security", "allowed-hostnames", "peer-cert-allowed-hostname"),
-    ("peer-transport-security", "auto-tls", "peer-auto-tls"),
+/// etcd's files have the TLS settings in two sections.
+const CLIENT_SECTION: &str = "client-transport-security";
+const PEER_SECTION: &str = "peer-transport-security";
+
+/// Each row: a key, and its setting in the client's section and in the peers'.
+const SECTION_KEYS: [(&str, Option<&str>, &str); 12] = [
+    ("cert-file", Some("cert-file"), "peer-cert-file"),
+    ("key-file", Some("key-file"), "peer-key-file"),
+    ("client-cert-file", Some("client-cert-file"), "peer-client-cert-file"),
+    ("client-key-file", Some("client-key-file"), "peer-client-key-file"),
+    ("client-cert-auth", Some("client-cert-auth"), "peer-client-cert-auth"),
+    ("trusted-ca-file", Some("trusted-ca-file"), "peer-trusted-ca-file"),
+    ("client-crl-file", Some("client-crl-file"), "peer-crl-file"),
+    ("allowed-cn", None, "peer-cert-allowed-cn"),
+    ("allowed-hostname", Some("client-cert-allowed-hostname"), "peer-cert-allowed-hostname"),
+    ("allowed-hostnames", Some("client-cert-allowed-hostname"), "peer-cert-allowed-hostname"),
+    ("auto-tls", Some("auto-tls"), "peer-auto-tls"),
+    ("skip-client-san-verification", None, "peer-skip-client-san-verification"),
 ];
 
-/// Keys that may be lists in etcd's files; the flags separate values by commas.
-const LIST_KEYS: [&str; 5] = [
-    "log-outputs",
-    "cipher-suites",
-    "discovery-endpoints",
-    "client-cert-allowed-hostname",
-    "peer-cert-allowed-hostname",
-];
+/// The durations that etcd has. It reads a number in its file as nanoseconds.
+const ETCD_DURATIONS: [&str; 3] =
+    ["grpc-keepalive-interval", "grpc-keepalive-timeout", "watch-progress-notify-interval"];
 
 #[derive(Debug, Default)]
 pub struct FileSettings {
@@ -49,22 +44,18 @@ pub struct FileSettings {
 /// Reads the settings of a file, as text.
 pub fn read(compat_mode: CompatMode, path: &Path, contents: &str) -> Result<FileSettings, ConfigError> {
     let reader = ConfigReader { compat_mode, path };
-    let document: Value = serde_yaml_ng::from_str(contents).map_err(|error| reader.invalid_file(error.to_string()))?;
-    let mapping = match document {
-        Value::Null => return Ok(FileSettings::default()),
-        Value::Mapping(mapping) => mapping,
+    let entries = match yaml::parse(contents, compat_mode).map_err(|detail| reader.invalid_file(detail))? {
+        Node::Empty => Vec::new(),
+        Node::Map(entries) => entries,
         _ => return Err(reader.invalid_file("expected keys and values, one a line, like `name: n1`".to_owned())),
     };
     let mut read = FileSettings::default();
-    for (key, value) in mapping {
-        let Value::String(key) = key else {
-            return Err(reader.invalid_file(format!("expected a setting's name, found {key:?}")));
-        };
-        match value {
-            Value::Mapping(section) if SECTION_KEYS.iter().any(|(name, ..)| *name == key) => {
-                reader.section(&key, section, &mut read)?;
-            }
-            value => reader.entry(&key, &key, value, &mut read)?,
+    for (key, node) in entries {
+        match node {
+            node if key != CLIENT_SECTION && key != PEER_SECTION => reader.entry(&key, &key, node, &mut read)?,
+            Node::Empty => {}
+            Node::Map(entries) => reader.section(&key, entries, &mut read)?,
+            _ => return Err(reader.invalid_file(format!("{key}: expected indented keys and values"))),
         }
     }
     Ok(read)
@@ -80,47 +71,54 @@ impl ConfigReader<'_> {
         ConfigError::File { path: self.path.to_owned(), detail }
     }
 
-    fn section(&self, section: &str, entries: Mapping, read: &mut FileSettings) -> Result<(), ConfigError> {
-        for (key, value) in entries {
-            let Value::String(key) = key else {
-                return Err(self.invalid_file(format!("{section}: expected a setting's name, found {key:?}")));
-            };
+    fn section(&self, section: &str, entries: Vec<(String, Node)>, read: &mut FileSettings) -> Result<(), ConfigError> {
+        for (key, node) in entries {
             let written = format!("{section}.{key}");
-            let row = SECTION_KEYS.iter().find(|(name, inside, _)| *name == section && *inside == key);
-            match row {
-                Some((_, _, setting)) => self.entry(setting, &written, value, read)?,
+            let row = SECTION_KEYS.iter().find(|(known, ..)| *known == key);
+            match row.and_then(|(_, client, peer)| if section == CLIENT_SECTION { *client } else { Some(*peer) }) {
+                Some(setting) => self.entry(setting, &written, node, read)?,
+                // To ignore it would admit clients that etcd rejects.
+                None if key == "allowed-cn" && !self.text(FlagKind::List, &written, node)?.is_empty() => {
+                    return Err(self.invalid_file(format!("{written} not supported; use allowed-hostname")));
+                }
                 None => self.unknown(written, read)?,
             }
         }
         Ok(())
     }
 
-    /// Reads one entry. `name` is the name of the setting, `written` the key in the file.
-    fn entry(&self, name: &str, written: &str, value: Value, read: &mut FileSettings) -> Result<(), ConfigError> {
-        let kind = match look_up_flag(self.compat_mode, name) {
-            FlagLookup::Known(setting) => setting.kind,
-            FlagLookup::EtcdOnly(etcd_flag) => etcd_flag.kind,
-            FlagLookup::UnknownExperimental => FlagKind::Value,
-            FlagLookup::Unknown => return self.unknown(written.to_owned(), read),
+    /// Reads one entry. `name` is the name of the setting, `key` is as in the file.
+    fn entry(&self, name: &str, key: &str, node: Node, read: &mut FileSettings) -> Result<(), ConfigError> {
+        let (kind, is_etcd_duration) = match look_up_flag(self.compat_mode, name) {
+            FlagLookup::Known(setting) => (setting.kind, ETCD_DURATIONS.contains(&setting.name)),
+            FlagLookup::EtcdOnly(etcd_flag) => (etcd_flag.kind, false),
+            FlagLookup::UnknownExperimental => (FlagKind::List, false),
+            FlagLookup::Unknown => return self.unknown(key.to_owned(), read),
         };
-        let text = match value {
-            Value::Null => String::new(),
-            Value::String(text) => text,
-            Value::Bool(switch) => switch.to_string(),
-            Value::Number(number) if kind == FlagKind::Duration => format!("{number}ns"),
-            Value::Number(number) => number.to_string(),
-            Value::Sequence(parts) if LIST_KEYS.contains(&name) => {
-                let texts: Option<Vec<&str>> = parts.iter().map(Value::as_str).collect();
-                texts.ok_or_else(|| self.invalid_file(format!("{written}: expected a list of words")))?.join(",")
-            }
-            Value::Sequence(_) | Value::Mapping(_) | Value::Tagged(_) => {
-                return Err(
-                    self.invalid_file(format!("{written}: expected one value; several are separated by commas"))
-                );
-            }
-        };
-        read.values.push((name.to_owned(), text));
+        let is_number = matches!(node, Node::Scalar { typed: Value::Number(_), .. });
+        let unit = if is_number && is_etcd_duration && self.compat_mode == CompatMode::Etcd { "ns" } else { "" };
+        read.values.push((name.to_owned(), self.text(kind, key, node)? + unit));
         Ok(())
+    }
+
+    /// The value as a flag would have it.
+    fn text(&self, kind: FlagKind, key: &str, node: Node) -> Result<String, ConfigError> {
+        match (node, kind) {
+            (Node::Empty, _) => Ok(String::new()),
+            (Node::Scalar { typed: Value::Bool(is_on), .. }, FlagKind::Switch) => Ok(is_on.to_string()),
+            (Node::Scalar { typed: Value::Number(number), .. }, FlagKind::Value | FlagKind::Duration) => {
+                // Rust prints a float in full, and a whole one without a point.
+                let float = number.as_f64().filter(|_| number.is_f64());
+                Ok(float.map_or_else(|| number.to_string(), |float| float.to_string()))
+            }
+            (Node::Scalar { written, .. }, _) => Ok(written),
+            (Node::List(items), FlagKind::List) => {
+                let texts = items.into_iter().map(|item| self.text(FlagKind::Text, key, item));
+                Ok(texts.collect::<Result<Vec<_>, _>>()?.join(","))
+            }
+            (Node::Map(_), FlagKind::List) => Err(self.invalid_file(format!("{key}: expected a list"))),
+            (Node::List(_) | Node::Map(_), _) => Err(self.invalid_file(format!("{key}: expected one value"))),
+        }
     }
 
     /// etcd ignores unknown keys. In its compatibility mode they are ignored too, with a warning.

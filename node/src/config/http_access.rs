@@ -1,11 +1,11 @@
 //! Access control over HTTP: allowed origins and host names.
 
-use super::values::{InvalidValue, expected};
+use super::values::{InvalidValue, expected, split_list};
 use crate::gateway::AllowList;
 
 /// An empty list is the default. In etcd it allows everyone, so that an unset variable would open the member.
 fn parse_allow_list(text: &str, is_good: impl Fn(&str) -> bool, wanted: &str) -> Result<AllowList, InvalidValue> {
-    let names: Vec<&str> = text.split(',').map(str::trim).filter(|name| !name.is_empty()).collect();
+    let names: Vec<&str> = split_list(text).collect();
     if names.is_empty() {
         return Ok(AllowList::Unset);
     }

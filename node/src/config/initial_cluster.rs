@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::resolve::FlagReader;
-use super::values::{InvalidValue, expected};
-use super::{ConfigError, urls};
+use super::flags::{ClusterFlags, Flags};
+use super::values::{InvalidValue, expected, split_list};
+use super::{ConfigError, Sources, urls};
 use crate::node::settings::ClusterState;
 
 const EXPECTED_FORMAT: &str = "members like n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380";
@@ -19,18 +19,19 @@ pub(super) enum InitialFlags {
 
 /// The initial members by name, with their peer URLs: by default this member alone, and none with `--join`.
 pub(super) fn members(
-    reader: &FlagReader<'_>,
-    name: &str,
+    flags: &Flags,
+    sources: &Sources,
     advertised: &[String],
     initial_flags: InitialFlags,
 ) -> Result<(BTreeMap<String, Vec<String>>, ClusterState), ConfigError> {
-    if reader.sources.get("join").is_some() {
+    if flags.cluster.join.is_some() {
         return Ok((BTreeMap::new(), ClusterState::Existing));
     }
-    let state = reader.read("initial-cluster-state", "new", cluster_state)?;
-    let alone = || BTreeMap::from([(name.to_owned(), advertised.to_vec())]);
-    let Some(given) = reader.sources.get("initial-cluster") else { return Ok((alone(), state)) };
-    let members = reader.parse("initial-cluster", given, parse);
+    let name = &flags.member.name;
+    let state = flags.cluster.initial_cluster_state;
+    let alone = || BTreeMap::from([(name.clone(), advertised.to_vec())]);
+    let Some(given) = &flags.cluster.initial_cluster else { return Ok((alone(), state)) };
+    let members = parse(given).map_err(|expected| sources.invalid("initial-cluster", expected));
     match initial_flags {
         // Outdated members still help to find the others.
         InitialFlags::Ignored => Ok((members.unwrap_or_else(|_| alone()), state)),
@@ -42,7 +43,11 @@ pub(super) fn members(
     }
 }
 
-fn cluster_state(text: &str) -> Result<ClusterState, InvalidValue> {
+pub(super) fn token(text: &str) -> Result<String, InvalidValue> {
+    if text.is_empty() { expected("a word that no other cluster nearby uses") } else { Ok(text.to_owned()) }
+}
+
+pub(super) fn state(text: &str) -> Result<ClusterState, InvalidValue> {
     match text {
         "new" => Ok(ClusterState::New),
         "existing" => Ok(ClusterState::Existing),
@@ -51,13 +56,11 @@ fn cluster_state(text: &str) -> Result<ClusterState, InvalidValue> {
 }
 
 /// Sorted. Empty without `--join`.
-pub(super) fn join_urls(reader: &FlagReader<'_>) -> Result<Vec<String>, ConfigError> {
-    let Some(given) = reader.sources.get("join") else { return Ok(Vec::new()) };
-    if let Some(other) = ["initial-cluster", "initial-cluster-state"].iter().find(|it| reader.sources.get(it).is_some())
-    {
+pub(super) fn join_urls(flags: &ClusterFlags, sources: &Sources) -> Result<Vec<String>, ConfigError> {
+    let Some(mut urls) = flags.join.clone() else { return Ok(Vec::new()) };
+    if let Some(other) = ["initial-cluster", "initial-cluster-state"].iter().find(|it| sources.get(it).is_some()) {
         return Err(ConfigError::Conflict(format!("--join conflicts with --{other}; remove --{other}")));
     }
-    let mut urls = reader.parse("join", given, |text| urls::advertise(text, urls::Callers::Peers))?;
     urls.sort();
     Ok(urls)
 }
@@ -65,11 +68,11 @@ pub(super) fn join_urls(reader: &FlagReader<'_>) -> Result<Vec<String>, ConfigEr
 /// A name may occur more than once: the member then has several URLs.
 pub fn parse(text: &str) -> Result<BTreeMap<String, Vec<String>>, InvalidValue> {
     let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+    for part in split_list(text) {
         let Some((name, url)) = part.split_once('=').filter(|(name, _)| !name.is_empty()) else {
             return expected(format!("{EXPECTED_FORMAT}; {part:?} has no name"));
         };
-        let url = urls::advertise(url, urls::Callers::Peers)?.remove(0);
+        let url = urls::reachable_peers(url)?.remove(0);
         if let Some((other, _)) = members.iter().find(|(_, urls)| urls.contains(&url)) {
             return expected(format!("each URL once; {url:?} belongs to {other} and {name}"));
         }

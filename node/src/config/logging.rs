@@ -1,26 +1,26 @@
 //! Settings of the log and of traces.
 
-use super::resolve::{FlagReader, path};
-use super::values::{self, InvalidValue};
-use super::{ConfigError, LogConfig, LogFormat, LogOutput, TraceConfig};
+use super::flags::LoggingFlags;
+use super::values::{self, InvalidValue, path, split_list};
+use super::{LogConfig, LogFormat, LogOutput, TraceConfig};
 
-pub(super) fn log(reader: &FlagReader<'_>) -> Result<LogConfig, ConfigError> {
-    Ok(LogConfig {
-        filter: reader.read("log-level", "info", log_filter)?,
-        format: reader.read("log-format", "json", |text| match text {
-            "json" => Ok(LogFormat::Json),
-            "console" => Ok(LogFormat::Console),
-            _ => values::expected("json or console"),
-        })?,
-        outputs: reader.read("log-outputs", "default", log_outputs)?,
-    })
+pub(super) fn log(flags: &LoggingFlags) -> LogConfig {
+    LogConfig { filter: flags.log_level.clone(), format: flags.log_format, outputs: flags.log_outputs.clone() }
+}
+
+pub(super) fn log_format(text: &str) -> Result<LogFormat, InvalidValue> {
+    match text {
+        "json" => Ok(LogFormat::Json),
+        "console" => Ok(LogFormat::Console),
+        _ => values::expected("json or console"),
+    }
 }
 
 /// Parses etcd's format: names of streams, and files.
-fn log_outputs(text: &str) -> Result<Vec<LogOutput>, InvalidValue> {
+pub(super) fn log_outputs(text: &str) -> Result<Vec<LogOutput>, InvalidValue> {
     const EXPECTED_FORMAT: &str = "stderr, stdout or files with a path, separated by commas";
     let mut outputs = Vec::new();
-    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+    for part in split_list(text) {
         let output = match part {
             // Standard error of a service goes to the journal.
             "default" | "stderr" | "systemd/journal" => LogOutput::Stderr,
@@ -36,7 +36,7 @@ fn log_outputs(text: &str) -> Result<Vec<LogOutput>, InvalidValue> {
 }
 
 /// The filter for one level. Libraries are limited further, because their messages rarely concern the node.
-fn log_filter(text: &str) -> Result<String, InvalidValue> {
+pub(super) fn log_filter(text: &str) -> Result<String, InvalidValue> {
     // These libraries log a warning for every client error.
     const LIBRARY_FILTER: &str = "h2=off,hyper=off,hyper_util=off,tonic=off,tower=off,axum=off,rustls=off";
     // raft/ logs openraft's important events, and the errors that its calls return. openraft would log an error for
@@ -58,15 +58,20 @@ fn log_filter(text: &str) -> Result<String, InvalidValue> {
     Ok(filter)
 }
 
-pub(super) fn traces(reader: &FlagReader<'_>) -> Result<Option<TraceConfig>, ConfigError> {
-    let sampled_per_million = reader.number("traces-per-million", 0, 0, 1_000_000)?;
-    reader.read("traces-endpoint", "", |text| match text.parse::<http::Uri>() {
-        _ if text.is_empty() => Ok(None),
+pub(super) fn traces(flags: &LoggingFlags) -> Option<TraceConfig> {
+    let endpoint = flags.traces_endpoint.clone().filter(|endpoint| !endpoint.is_empty())?;
+    Some(TraceConfig { endpoint, sampled_per_million: flags.traces_per_million })
+}
+
+/// Empty means off.
+pub(super) fn traces_endpoint(text: &str) -> Result<String, InvalidValue> {
+    match text.parse::<http::Uri>() {
+        _ if text.is_empty() => Ok(String::new()),
         Ok(url) if url.scheme_str() == Some("http") && url.port().is_some() && !text.contains('@') => {
-            Ok(Some(TraceConfig { endpoint: text.to_owned(), sampled_per_million }))
+            Ok(text.to_owned())
         }
         _ => values::expected("http://host:port of a collector that takes OTLP over gRPC"),
-    })
+    }
 }
 
 #[cfg(test)]

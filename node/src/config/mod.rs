@@ -2,14 +2,13 @@
 //!
 //! ```text
 //!   --election-timeout 500          flag          \
-//!   HOLDFAST_ELECTION_TIMEOUT=500   environment    \   sources.rs             resolve.rs
-//!   ETCD_ELECTION_TIMEOUT=500       environment     >  RawValue: text and  -> Config: checked, typed
-//!   election-timeout: 500           --config-file  /   its source
-//!   (400)                           default       /
+//!   HOLDFAST_ELECTION_TIMEOUT=500   environment    \   sources.rs            table.rs         resolve.rs
+//!   ETCD_ELECTION_TIMEOUT=500       environment     >  RawValue: text and -> Flags: typed, -> Config: checked
+//!   election-timeout: 500           --config-file  /   its source            with defaults    against each other
 //! ```
 //!
-//! - One table (`flags.rs`) defines every setting: flags, environment variables, file keys, help and the list of
-//!   known names.
+//! - One typed table (`flags.rs`) gives the flags, environment variables, file keys, defaults, help and reference.
+//! - Durations and sizes have the grammar of `holdfast_proto::text`, from every source.
 //! - For each setting, the source further up in the picture wins. (etcd ignores flags and environment if there is a
 //!   file; here a file can hold common settings that flags override.)
 //! - Names and meanings are etcd's where etcd has the setting.
@@ -29,19 +28,21 @@ mod logging;
 mod placement;
 pub mod resolve;
 mod sources;
+mod table;
 mod tls;
 mod urls;
 mod values;
+mod yaml;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 pub use compat_mode::CompatMode;
 pub use etcd_flags::{ETCD_ONLY_FLAGS, EtcdFlag, EtcdFlagPolicy, FlagLookup, look_up_flag};
-pub use flags::{FlagKind, FlagSpec, SETTINGS, has_no_effect};
 pub use resolve::resolve;
 pub use sources::{RawValue, Source, Sources, config_file_of};
-pub use values::{Switch, switch};
+pub use table::{FlagKind, FlagSpec};
+pub use values::switch;
 
 use crate::node::settings::Settings;
 
@@ -52,8 +53,7 @@ pub fn peer_urls_by_name(
     advertised: &str,
 ) -> Result<BTreeMap<String, Vec<String>>, String> {
     let members = all_peer_urls_by_name(initial_cluster)?;
-    let advertised =
-        urls::advertise(advertised, urls::Callers::Peers).map_err(|expected| format!("expected {}", expected.0))?;
+    let advertised = urls::reachable_peers(advertised).map_err(|expected| format!("expected {}", expected.0))?;
     initial_cluster::check_own(&members, name, &advertised)?;
     Ok(members)
 }
@@ -107,13 +107,7 @@ pub enum LogOutput {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     #[error("invalid {setting}: {given:?}; expected {expected}")]
-    Invalid {
-        setting: String,
-        /// `None` for a default.
-        from: Option<Source>,
-        given: String,
-        expected: String,
-    },
+    Invalid { setting: String, from: Source, given: String, expected: String },
     /// Settings that are valid separately, but not together.
     #[error("{0}")]
     Conflict(String),

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::archive::KEY_SETTINGS;
 use super::compat_mode::CompatMode;
 use super::etcd_flags::{ETCD_ONLY_FLAGS, EXPERIMENTAL_PREFIX, FlagLookup, look_up_flag};
-use super::flags::{SETTINGS, setting};
+use super::table::{FlagSpec, setting};
 use super::{ConfigError, file};
 
 /// Prefixes of environment variables; the first one set wins.
@@ -151,9 +151,19 @@ impl Sources {
         self.compat_mode
     }
 
-    pub fn get(&self, name: &str) -> Option<&RawValue> {
-        assert!(setting(name).is_some(), "{name} is not in the catalogue");
+    /// In the order of the table.
+    pub(super) fn given(&self) -> impl Iterator<Item = (FlagSpec, &RawValue)> {
+        self.compat_mode.settings().filter_map(|setting| Some((setting, self.values.get(setting.name)?)))
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&RawValue> {
+        assert!(setting(name).is_some(), "{name} is not in the table");
         self.values.get(name)
+    }
+
+    /// The error for a given value that does not fit the other settings.
+    pub(super) fn invalid(&self, name: &str, expected: impl ToString) -> ConfigError {
+        self.get(name).expect("defaults are valid").invalid(name, expected)
     }
 
     pub fn warnings(&self) -> &[String] {
@@ -173,7 +183,7 @@ impl CompatMode {
             CompatMode::Holdfast => &[],
             CompatMode::Etcd => ETCD_ONLY_FLAGS,
         };
-        SETTINGS.iter().map(|setting| setting.name).chain(etcd_flags.iter().map(|etcd_flag| etcd_flag.name))
+        self.settings().map(|setting| setting.name).chain(etcd_flags.iter().map(|etcd_flag| etcd_flag.name))
     }
 }
 
@@ -190,6 +200,15 @@ impl RawValue {
     /// The name of the setting as the operator wrote it, with its source.
     pub fn describe(&self, name: &str) -> String {
         format!("--{name}{}", self.source)
+    }
+
+    pub(super) fn invalid(&self, name: &str, expected: impl ToString) -> ConfigError {
+        ConfigError::Invalid {
+            setting: self.describe(name),
+            from: self.source.clone(),
+            given: self.text.clone(),
+            expected: expected.to_string(),
+        }
     }
 }
 

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use holdfast_base::types::AllowedCertNames;
+
 use super::*;
 use crate::member::AutoCompaction;
 use crate::node::settings::ClusterState;
@@ -123,11 +125,63 @@ fn auto_compaction_retention_is_a_duration_or_revisions() {
 }
 
 #[test]
-fn file_durations_are_nanoseconds_and_switches_booleans() {
-    let file = "watch-progress-notify-interval: 5000000000\nrequest-timeout: 3s\nstrict-reconfig-check: true\n";
+fn file_durations_need_a_unit_like_flags() {
+    let file =
+        "watch-progress-notify-interval: 5s\nrequest-timeout: 1.5 min\nscrub-interval: 0\nelection-timeout: 1s\n";
     let settings = resolved(&[], &[], Some(file)).unwrap().settings;
     assert_eq!(settings.watch_progress_interval, Duration::from_secs(5));
-    assert_eq!(settings.limits.request_deadline_ms, 3000);
+    assert_eq!((settings.limits.request_deadline_ms, settings.timing.election_ms), (90_000, 1000));
+    for setting in CompatMode::Holdfast.settings().filter(|setting| setting.kind == FlagKind::Duration) {
+        let error = resolved(&[], &[], Some(&format!("{}: 30", setting.name))).unwrap_err().to_string();
+        assert!(error.contains("\"30\"; expected a length of time"), "{error}");
+    }
+}
+
+#[test]
+fn file_may_have_lists_and_empty_sections_and_keeps_the_spelling_of_names() {
+    let file = "name: no\r\nzone: 1.10\r\njoin:\r\n  - http://a:1\r\n  - HTTP://b:1/\r\n\
+        preferred-leader-zones: [y, 010]\r\nconfirm-new-cluster: 1234e567\r\nauto-rejoin: off\r\n\
+        client-transport-security:\r\n  # cert-file: a.pem\r\n";
+    let settings = resolved(&[], &[], Some(file)).unwrap().settings;
+    assert_eq!([settings.name, settings.zone, settings.confirmed_new_cluster], ["no", "1.10", "1234e567"]);
+    assert_eq!(settings.join_urls, ["http://a:1", "http://b:1"]);
+    assert_eq!(settings.placement.leader_zones, ["y", "010"]);
+    assert!(!settings.rejoins);
+    for empty in ["", "# nothing\n", "---\n"] {
+        assert_eq!(resolved(&[], &[], Some(empty)).unwrap().settings.name, "default");
+    }
+    for ambiguous in ["name: a\nname: b\n", "name: a\n---\nname: b\n", "max-txn-ops: 1.5\n"] {
+        assert!(resolved(&[], &[], Some(ambiguous)).is_err(), "{ambiguous}");
+    }
+}
+
+#[test]
+fn etcd_mode_reads_a_file_like_etcd() {
+    let read = |file: &str| {
+        let file = Some((Path::new("/etcd.yml"), file));
+        resolve(&Sources::gather::<&str>(CompatMode::Etcd, &[], &BTreeMap::new(), file)?, |_| false)
+    };
+    for (text, bytes) in [
+        ("8.589934592e+09", 8 << 30),
+        ("8_000_000_000", 8_000_000_000),
+        ("\nquota-backend-bytes: 1\nquota-backend-bytes: 2", 2),
+    ] {
+        assert_eq!(read(&format!("quota-backend-bytes: {text}")).unwrap().settings.limits.quota_bytes_max, bytes);
+    }
+    let file = "watch-progress-notify-interval: 5e9\ngrpc-keepalive-interval: 30\nproxy: off\n\
+        listen-peer-urls: https://127.0.0.1:2380\npeer-transport-security:\n  auto-tls: yes\n  allowed-cn: [a]\n  \
+        trusted-ca-file: /ca.pem\n  client-cert-file: /c.pem\n  client-key-file: /k.pem\n";
+    let Config { settings, warnings, .. } = read(file).unwrap();
+    assert_eq!(warnings, Vec::<String>::new());
+    assert_eq!(settings.watch_progress_interval, Duration::from_secs(5));
+    assert_eq!(settings.keepalive.interval, Some(Duration::from_secs(1)));
+    assert_eq!(settings.tls.peer.allowed_names, AllowedCertNames::CommonNames(vec!["a".to_owned()]));
+    assert_eq!(settings.tls.peer.client_key_pair.unwrap().certificate, Path::new("/c.pem"));
+    for (file, cause) in
+        [("request-timeout: 5", "a length of time"), ("client-transport-security: {allowed-cn: [a]}", "not supported")]
+    {
+        assert!(read(file).unwrap_err().to_string().contains(cause), "{file}");
+    }
 }
 
 #[test]
@@ -151,7 +205,8 @@ fn invalid_value_error_names_its_source() {
     let error_text = resolved(&[], &environment, None).unwrap_err().to_string();
     assert_eq!(
         error_text,
-        "invalid --election-timeout (from ETCD_ELECTION_TIMEOUT): \"soon\"; expected a whole number from 1 to 50000"
+        "invalid --election-timeout (from ETCD_ELECTION_TIMEOUT): \"soon\"; expected a whole number from 1 to 50000, \
+         or a duration from 1ms to 50s"
     );
     let message = resolved(&[], &[], Some("max-txn-ops: 0\n")).unwrap_err().to_string();
     assert!(
@@ -302,7 +357,7 @@ const PEER_HTTPS: (&str, &str) = ("listen-peer-urls", "https://127.0.0.1:2380");
 
 #[test]
 fn tls_settings_are_parsed_per_port() {
-    use holdfast_base::types::{AllowedCertNames, ClientCertPolicy, KeyPairFiles, ServerCertSource, TlsVersion};
+    use holdfast_base::types::{ClientCertPolicy, KeyPairFiles, ServerCertSource, TlsVersion};
     let settings = with(&[
         HTTPS,
         PEER_HTTPS,

@@ -10,93 +10,123 @@ use holdfast_base::types::{
 };
 
 use super::ConfigError;
-use super::resolve::{Addresses, FlagReader};
-use super::values::{self, InvalidValue, Switch};
+use super::flags::{ClientTlsFlags, Flags, PeerTlsFlags, TlsFlags};
+use super::resolve::Addresses;
+use super::values::{self, InvalidValue};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
-const VALIDITY_YEARS_MAX: u64 = 100;
 
-struct TlsFlagNames {
-    certificate: &'static str,
-    key: &'static str,
-    client_certificate: &'static str,
-    client_key: &'static str,
-    auto: &'static str,
-    auth: &'static str,
-    trusted: &'static str,
-    revoked: &'static str,
-    allowed_cn: Option<&'static str>,
-    allowed_hosts: &'static str,
-    allowed_uris: &'static str,
-    user: Option<&'static str>,
-    is_for_peers: bool,
+/// The flags of either port.
+struct PortFlags {
+    /// `peer-` or nothing: what most of their names begin with.
+    prefix: &'static str,
+    /// `peer-` or `client-`: what the names of the lists of callers begin with.
+    list_prefix: &'static str,
+    key_pair: Option<KeyPairFiles>,
+    client_key_pair: Option<KeyPairFiles>,
+    is_auto: bool,
+    requires_certificates: bool,
+    user_name_field: UserNameField,
+    trusted_ca_file: Option<PathBuf>,
+    crl_file: Option<PathBuf>,
+    allowed_cns: Vec<String>,
+    allowed_hosts: Vec<String>,
+    allowed_uris: Vec<String>,
 }
 
-const CLIENT: TlsFlagNames = TlsFlagNames {
-    certificate: "cert-file",
-    key: "key-file",
-    client_certificate: "client-cert-file",
-    client_key: "client-key-file",
-    auto: "auto-tls",
-    auth: "client-cert-auth",
-    trusted: "trusted-ca-file",
-    revoked: "client-crl-file",
-    allowed_cn: None,
-    allowed_hosts: "client-cert-allowed-hostname",
-    allowed_uris: "client-cert-allowed-uri",
-    user: Some("client-cert-user"),
-    is_for_peers: false,
-};
+impl PortFlags {
+    fn of_clients(flags: &ClientTlsFlags) -> Result<Self, ConfigError> {
+        Ok(Self {
+            prefix: "",
+            list_prefix: "client-",
+            key_pair: pair("", flags.cert_file.clone(), flags.key_file.clone())?,
+            client_key_pair: pair("client-", flags.client_cert_file.clone(), flags.client_key_file.clone())?,
+            is_auto: flags.auto_tls,
+            requires_certificates: flags.client_cert_auth,
+            user_name_field: flags.client_cert_user,
+            trusted_ca_file: flags.trusted_ca_file.clone(),
+            crl_file: flags.client_crl_file.clone(),
+            allowed_cns: Vec::new(),
+            allowed_hosts: flags.client_cert_allowed_hostname.clone().unwrap_or_default(),
+            allowed_uris: flags.client_cert_allowed_uri.clone().unwrap_or_default(),
+        })
+    }
 
-const PEER: TlsFlagNames = TlsFlagNames {
-    certificate: "peer-cert-file",
-    key: "peer-key-file",
-    client_certificate: "peer-client-cert-file",
-    client_key: "peer-client-key-file",
-    auto: "peer-auto-tls",
-    auth: "peer-client-cert-auth",
-    trusted: "peer-trusted-ca-file",
-    revoked: "peer-crl-file",
-    allowed_cn: Some("peer-cert-allowed-cn"),
-    allowed_hosts: "peer-cert-allowed-hostname",
-    allowed_uris: "peer-cert-allowed-uri",
-    user: None,
-    is_for_peers: true,
-};
+    fn of_peers(flags: &PeerTlsFlags) -> Result<Self, ConfigError> {
+        let client_key_pair =
+            pair("peer-client-", flags.peer_client_cert_file.clone(), flags.peer_client_key_file.clone());
+        Ok(Self {
+            prefix: "peer-",
+            list_prefix: "peer-",
+            key_pair: pair("peer-", flags.peer_cert_file.clone(), flags.peer_key_file.clone())?,
+            client_key_pair: client_key_pair?,
+            is_auto: flags.peer_auto_tls,
+            requires_certificates: flags.peer_client_cert_auth,
+            user_name_field: UserNameField::CommonName,
+            trusted_ca_file: flags.peer_trusted_ca_file.clone(),
+            crl_file: flags.peer_crl_file.clone(),
+            allowed_cns: flags.peer_cert_allowed_cn.clone().unwrap_or_default(),
+            allowed_hosts: flags.peer_cert_allowed_hostname.clone().unwrap_or_default(),
+            allowed_uris: flags.peer_cert_allowed_uri.clone().unwrap_or_default(),
+        })
+    }
+}
 
-/// Reads the TLS settings and checks them against the URLs: `https` requires a certificate, and without `https` a
-/// certificate is unused.
-pub fn tls<'u>(
-    reader: &FlagReader<'_>,
+fn pair(prefix: &str, certificate: Option<PathBuf>, key: Option<PathBuf>) -> Result<Option<KeyPairFiles>, ConfigError> {
+    match (certificate, key) {
+        (Some(certificate), Some(key)) => Ok(Some(KeyPairFiles { certificate, key })),
+        (None, None) => Ok(None),
+        (Some(_), None) => conflict(format!("--{prefix}cert-file without key: set --{prefix}key-file")),
+        (None, Some(_)) => conflict(format!("--{prefix}key-file without certificate: set --{prefix}cert-file")),
+    }
+}
+
+fn conflict<T>(text: impl Into<String>) -> Result<T, ConfigError> {
+    Err(ConfigError::Conflict(text.into()))
+}
+
+/// Checks the TLS settings against the URLs: `https` requires a certificate, and without `https` a certificate is
+/// unused.
+pub(super) fn tls<'u>(
+    flags: &Flags,
     addresses: &Addresses,
     mut peer_urls: impl Iterator<Item = &'u String>,
     warnings: &mut Vec<String>,
 ) -> Result<TlsSettings, ConfigError> {
-    let listen_client: Vec<&String> = addresses.listen_client.iter().chain(&addresses.listen_metrics).collect();
-    let listen_peer: Vec<&String> = addresses.listen_peer.iter().collect();
+    let listen_client = [addresses.listen_client.as_slice(), &addresses.listen_metrics].concat();
     let dials_https = peer_urls.any(|url| has_tls(url));
-    let client = Port { reader, names: &CLIENT, listen: &listen_client, dials_https: false };
-    let peer = Port { reader, names: &PEER, listen: &listen_peer, dials_https };
+    let client = Port { flags: PortFlags::of_clients(&flags.client_tls)?, listen: &listen_client, dials_https: false };
+    let peer = Port { flags: PortFlags::of_peers(&flags.peer_tls)?, listen: &addresses.listen_peer, dials_https };
     let (client_tls, peer_tls) = (client.read(warnings)?, peer.read(warnings)?);
-    client.reject_plain_urls(&addresses.listen_client)?;
-    peer.reject_plain_urls(&addresses.listen_peer)?;
-    let oldest = reader.read("tls-min-version", "TLS1.2", version)?;
-    let newest = reader.read("tls-max-version", "TLS1.3", version)?;
-    if oldest > newest {
-        return Err(ConfigError::Conflict("--tls-min-version is newer than --tls-max-version".to_owned()));
+    // Members also verify one another with their CA, so they need it while they move from http to https.
+    let client_ca = client.flags.trusted_ca_file.as_ref().map(|_| "trusted-ca-file".to_owned());
+    reject_plain_urls(client.restriction().or(client_ca), &addresses.listen_client)?;
+    reject_plain_urls(peer.restriction(), &addresses.listen_peer)?;
+    if flags.tls.tls_min_version > flags.tls.tls_max_version {
+        return conflict("--tls-min-version is newer than --tls-max-version");
     }
-    let years = reader.number("self-signed-cert-validity", 1, 1, VALIDITY_YEARS_MAX)?;
     Ok(TlsSettings {
         client: client_tls,
         peer: peer_tls,
-        min_version: oldest,
-        max_version: newest,
-        cipher_suites: cipher_suites(reader, oldest, warnings)?,
-        self_signed_validity: YEAR * u32::try_from(years).expect("at most a hundred"),
+        min_version: flags.tls.tls_min_version,
+        max_version: flags.tls.tls_max_version,
+        cipher_suites: cipher_suites(&flags.tls, warnings)?,
+        self_signed_validity: YEAR * flags.tls.self_signed_cert_validity as u32,
     })
 }
 
-fn user_name_field(text: &str) -> Result<UserNameField, InvalidValue> {
+/// Rejects a setting that admits only some callers, if the network reaches one of `urls` without TLS.
+fn reject_plain_urls(restriction: Option<String>, urls: &[String]) -> Result<(), ConfigError> {
+    match restriction.zip(urls.iter().find(|url| !has_tls(url) && !is_local(url))) {
+        Some((name, url)) => conflict(format!(
+            "--{name} does not protect {url}, which has no TLS; use https there or a loopback address, or remove \
+             --{name} until all callers use https (docs/operate/tls.md#moving-to-tls)"
+        )),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn user_name_field(text: &str) -> Result<UserNameField, InvalidValue> {
     match text {
         "cn" => Ok(UserNameField::CommonName),
         "uri" => Ok(UserNameField::Uri),
@@ -105,150 +135,108 @@ fn user_name_field(text: &str) -> Result<UserNameField, InvalidValue> {
 }
 
 /// A wildcard only follows a slash of the path, so that `spiffe://a/*` cannot admit `spiffe://a.evil/`.
-fn uri_patterns(text: &str) -> Result<Vec<String>, InvalidValue> {
+pub(super) fn uri_patterns(text: &str) -> Result<Vec<String>, InvalidValue> {
     let is_valid = |pattern: &String| {
         let fixed = pattern.strip_suffix("/*").unwrap_or(pattern);
         !fixed.contains('*') && fixed.split_once("://").is_some_and(|(_, rest)| !rest.is_empty())
     };
-    Some(split_list(text))
+    Some(values::list(text)?)
         .filter(|patterns| patterns.iter().all(is_valid))
         .map_or_else(|| values::expected("URIs like spiffe://example.org/holdfast, or with /* at the end"), Ok)
 }
 
-struct Port<'r> {
-    reader: &'r FlagReader<'r>,
-    names: &'r TlsFlagNames,
-    listen: &'r [&'r String],
+struct Port<'u> {
+    flags: PortFlags,
+    listen: &'u [String],
     dials_https: bool,
 }
 
 impl Port<'_> {
     fn read(&self, warnings: &mut Vec<String>) -> Result<PortTlsSettings, ConfigError> {
-        let names = self.names;
-        let trusted_ca_file = self.file(names.trusted)?;
+        let flags = &self.flags;
         let port = PortTlsSettings {
-            server_certificate: self.server_certificate(warnings)?,
-            client_key_pair: self.pair(names.client_certificate, names.client_key)?,
-            client_cert_policy: self.clients(trusted_ca_file.is_some())?,
-            crl_file: self.file(names.revoked)?,
+            server_certificate: self.server_certificate(warnings),
+            client_key_pair: flags.client_key_pair.clone(),
+            client_cert_policy: self.clients()?,
+            crl_file: flags.crl_file.clone(),
             allowed_names: self.allowed()?,
-            trusted_ca_file,
+            trusted_ca_file: flags.trusted_ca_file.clone(),
         };
-        if port.trusted_ca_file.is_none() {
-            let needs = [
-                (names.revoked, port.crl_file.is_some()),
-                (names.allowed_uris, matches!(port.allowed_names, AllowedCertNames::Uris(_))),
-                (names.allowed_hosts, !is_all(&port.allowed_names)),
-            ];
-            if let Some((name, _)) = needs.iter().find(|(_, is_given)| *is_given) {
-                return Err(ConfigError::Conflict(format!(
-                    "--{name} has no effect: no client certificates are requested; set --{}",
-                    names.trusted
-                )));
-            }
+        if let Some(name) = self.restriction().filter(|_| flags.trusted_ca_file.is_none()) {
+            let prefix = flags.prefix;
+            return conflict(format!(
+                "--{name} has no effect: no client certificates are requested; set --{prefix}trusted-ca-file"
+            ));
         }
         self.check_urls(port, warnings)
     }
 
-    fn file(&self, name: &str) -> Result<Option<PathBuf>, ConfigError> {
-        match self.reader.sources.get(name) {
-            Some(given) if !given.text.is_empty() => self.reader.parse(name, given, path).map(Some),
-            _ => Ok(None),
-        }
-    }
-
-    fn pair(&self, certificate_name: &str, key_name: &str) -> Result<Option<KeyPairFiles>, ConfigError> {
-        match (self.file(certificate_name)?, self.file(key_name)?) {
-            (Some(certificate), Some(key)) => Ok(Some(KeyPairFiles { certificate, key })),
-            (None, None) => Ok(None),
-            (Some(_), None) => {
-                Err(ConfigError::Conflict(format!("--{certificate_name} without key: set --{key_name}")))
-            }
-            (None, Some(_)) => {
-                Err(ConfigError::Conflict(format!("--{key_name} without certificate: set --{certificate_name}")))
-            }
-        }
-    }
-
-    fn server_certificate(&self, warnings: &mut Vec<String>) -> Result<ServerCertSource, ConfigError> {
-        let auto = self.reader.read(self.names.auto, "false", values::switch)?;
-        Ok(match (self.pair(self.names.certificate, self.names.key)?, auto) {
-            (Some(pair), Switch::Off) => ServerCertSource::Files(pair),
-            (Some(pair), Switch::On) => {
-                warnings.push(format!("--{} has no effect: a certificate was given", self.names.auto));
+    fn server_certificate(&self, warnings: &mut Vec<String>) -> ServerCertSource {
+        match self.flags.key_pair.clone() {
+            Some(pair) => {
+                let warning = format!("--{}auto-tls has no effect: a certificate was given", self.flags.prefix);
+                warnings.extend(self.flags.is_auto.then_some(warning));
                 ServerCertSource::Files(pair)
             }
-            (None, Switch::On) => ServerCertSource::SelfSigned,
-            (None, Switch::Off) => ServerCertSource::None,
-        })
+            None if self.flags.is_auto => ServerCertSource::SelfSigned,
+            None => ServerCertSource::None,
+        }
     }
 
     /// As in etcd, trusted CAs alone enable client certificates.
-    fn clients(&self, has_authorities: bool) -> Result<ClientCertPolicy, ConfigError> {
-        let field = |name| self.reader.read(name, "cn", user_name_field);
-        let field = self.names.user.map_or(Ok(UserNameField::CommonName), field)?;
-        match (self.reader.read(self.names.auth, "false", values::switch)?, has_authorities) {
-            (Switch::On, true) => Ok(ClientCertPolicy::RequiredAsUserName(field)),
-            (Switch::Off, _) if field == UserNameField::Uri => Err(ConfigError::Conflict(format!(
-                "--{} has no effect: certificates name no user; set --{}",
-                self.names.user.unwrap_or_default(),
-                self.names.auth
-            ))),
-            (Switch::Off, true) => Ok(ClientCertPolicy::Required),
-            (Switch::Off, false) => Ok(ClientCertPolicy::NotRequested),
-            (Switch::On, false) => Err(ConfigError::Conflict(format!(
-                "--{} without trusted authorities: set --{}",
-                self.names.auth, self.names.trusted
-            ))),
+    fn clients(&self) -> Result<ClientCertPolicy, ConfigError> {
+        let PortFlags { prefix, user_name_field, .. } = self.flags;
+        match (self.flags.requires_certificates, &self.flags.trusted_ca_file) {
+            (true, Some(_)) => Ok(ClientCertPolicy::RequiredAsUserName(user_name_field)),
+            (true, None) => conflict(format!(
+                "--{prefix}client-cert-auth without trusted authorities: set --{prefix}trusted-ca-file"
+            )),
+            (false, _) if user_name_field == UserNameField::Uri => {
+                conflict("--client-cert-user has no effect: certificates name no user; set --client-cert-auth")
+            }
+            (false, Some(_)) => Ok(ClientCertPolicy::Required),
+            (false, None) => Ok(ClientCertPolicy::NotRequested),
         }
+    }
+
+    /// The given lists of allowed names, with their flags.
+    fn allow_lists(&self) -> impl Iterator<Item = (String, AllowedCertNames)> {
+        let flags = &self.flags;
+        let lists = [
+            ("cn", &flags.allowed_cns, AllowedCertNames::CommonNames(flags.allowed_cns.clone())),
+            ("hostname", &flags.allowed_hosts, AllowedCertNames::Hosts(flags.allowed_hosts.clone())),
+            ("uri", &flags.allowed_uris, AllowedCertNames::Uris(flags.allowed_uris.clone())),
+        ];
+        let given = lists.into_iter().filter(|(_, names, _)| !names.is_empty());
+        given.map(|(field, _, allowed)| (format!("{}cert-allowed-{field}", flags.list_prefix), allowed))
     }
 
     fn allowed(&self) -> Result<AllowedCertNames, ConfigError> {
-        let list = |name: &str| self.reader.read(name, "", |text| Ok(split_list(text)));
-        let names = self.names.allowed_cn.map_or_else(|| Ok(Vec::new()), list)?;
-        let hosts = list(self.names.allowed_hosts)?;
-        let uris = self.reader.read(self.names.allowed_uris, "", uri_patterns)?;
-        let lists = [
-            (self.names.allowed_cn.unwrap_or_default(), names.is_empty(), AllowedCertNames::CommonNames(names)),
-            (self.names.allowed_hosts, hosts.is_empty(), AllowedCertNames::Hosts(hosts)),
-            (self.names.allowed_uris, uris.is_empty(), AllowedCertNames::Uris(uris)),
-        ];
-        let mut given = lists.into_iter().filter(|(_, is_empty, _)| !is_empty);
+        let mut given = self.allow_lists();
         match (given.next(), given.next()) {
-            (Some((one, ..)), Some((other, ..))) => {
-                Err(ConfigError::Conflict(format!("--{one} and --{other} exclude each other")))
-            }
-            (first, _) => Ok(first.map_or(AllowedCertNames::All, |(_, _, allowed)| allowed)),
+            (Some((one, _)), Some((other, _))) => conflict(format!("--{one} and --{other} exclude each other")),
+            (first, _) => Ok(first.map_or(AllowedCertNames::All, |(_, allowed)| allowed)),
         }
     }
 
-    /// Rejects settings that admit only some callers, if the network reaches one of `urls` without TLS.
-    fn reject_plain_urls(&self, urls: &[String]) -> Result<(), ConfigError> {
-        let Some(url) = urls.iter().find(|url| !has_tls(url) && !is_local(url)) else { return Ok(()) };
-        let names = self.names;
-        let is_given = |name: &&str| self.reader.sources.get(name).is_some_and(|given| !given.text.is_empty());
-        // Members also verify one another with their CA, so they need it while they move from http to https.
-        let authorities = (!names.is_for_peers).then_some(names.trusted);
-        let lists = [names.allowed_cn, Some(names.allowed_hosts), Some(names.allowed_uris), Some(names.revoked)];
-        let demands_names = self.reader.read(names.auth, "false", values::switch)? == Switch::On;
-        let mut restrictions = lists.into_iter().chain([authorities]).flatten().filter(is_given);
-        let Some(name) = demands_names.then_some(names.auth).or_else(|| restrictions.next()) else { return Ok(()) };
-        Err(ConfigError::Conflict(format!(
-            "--{name} does not protect {url}, which has no TLS; use https there or a loopback address, or remove \
-             --{name} until all callers use https (docs/operate/tls.md#moving-to-tls)"
-        )))
+    /// The name of a given flag that admits only some callers, other than that of the CA.
+    fn restriction(&self) -> Option<String> {
+        let flags = &self.flags;
+        let certificates = flags.requires_certificates.then(|| format!("{}client-cert-auth", flags.prefix));
+        let revoked = flags.crl_file.as_ref().map(|_| format!("{}crl-file", flags.list_prefix));
+        certificates.or(self.allow_lists().next().map(|(name, _)| name)).or(revoked)
     }
 
     fn check_urls(&self, port: PortTlsSettings, warnings: &mut Vec<String>) -> Result<PortTlsSettings, ConfigError> {
-        let names = self.names;
+        let prefix = self.flags.prefix;
         let (https, http): (Vec<&String>, Vec<&String>) = self.listen.iter().partition(|url| has_tls(url));
         if let Some(url) = https.first()
             && port.server_certificate == ServerCertSource::None
         {
-            return Err(ConfigError::Conflict(format!(
-                "no certificate for {url}: set --{} and --{}, or --{} for a trial",
-                names.certificate, names.key, names.auto
-            )));
+            return conflict(format!(
+                "no certificate for {url}: set --{prefix}cert-file and --{prefix}key-file, or --{prefix}auto-tls for \
+                 a trial"
+            ));
         }
         if !port.is_configured() {
             return Ok(port);
@@ -263,20 +251,7 @@ impl Port<'_> {
     }
 }
 
-fn is_all(allowed: &AllowedCertNames) -> bool {
-    *allowed == AllowedCertNames::All
-}
-
-fn split_list(text: &str) -> Vec<String> {
-    text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned).collect()
-}
-
-fn path(text: &str) -> Result<PathBuf, InvalidValue> {
-    std::path::absolute(text).or_else(|_| values::expected("a file"))
-}
-
-/// etcd treats an empty value as its default.
-fn version(text: &str) -> Result<TlsVersion, InvalidValue> {
+pub(super) fn version(text: &str) -> Result<TlsVersion, InvalidValue> {
     match text {
         "TLS1.2" => Ok(TlsVersion::V1_2),
         "TLS1.3" => Ok(TlsVersion::V1_3),
@@ -284,29 +259,28 @@ fn version(text: &str) -> Result<TlsVersion, InvalidValue> {
     }
 }
 
-fn cipher_suites(
-    reader: &FlagReader<'_>,
-    oldest: TlsVersion,
-    warnings: &mut Vec<String>,
-) -> Result<Vec<String>, ConfigError> {
-    let Some(given) = reader.sources.get("cipher-suites") else { return Ok(Vec::new()) };
-    let named = split_list(&given.text);
+pub(super) fn known_suites(text: &str) -> Result<Vec<String>, InvalidValue> {
+    let named = values::list(text)?;
     let all = suite_names().join(", ");
-    reader.parse("cipher-suites", given, |_| match named.iter().find(|name| classify(name) == Suite::Unknown) {
+    match named.iter().find(|name| classify(name) == Suite::Unknown) {
         Some(unknown) => values::expected(format!("names out of {all}; unknown: {unknown}")),
         None if named.iter().all(|name| classify(name) == Suite::Insecure) && !named.is_empty() => {
             values::expected(format!("at least one of {all}"))
         }
-        None => Ok(()),
-    })?;
+        None => Ok(named),
+    }
+}
+
+fn cipher_suites(flags: &TlsFlags, warnings: &mut Vec<String>) -> Result<Vec<String>, ConfigError> {
+    let named = flags.cipher_suites.clone().unwrap_or_default();
     for name in named.iter().filter(|name| classify(name) == Suite::Insecure) {
-        warnings.push(format!("{} names {name}: unsafe cipher suite ignored", given.describe("cipher-suites")));
+        warnings.push(format!("--cipher-suites names {name}: unsafe cipher suite ignored"));
     }
     let is_new = |name: &String| name.starts_with("TLS_AES") || name.starts_with("TLS_CHACHA20");
-    if oldest == TlsVersion::V1_3 && !named.is_empty() && !named.iter().any(is_new) {
-        return Err(ConfigError::Conflict(
-            "no usable cipher suite: --cipher-suites has TLS 1.2 suites only, --tls-min-version is TLS1.3".to_owned(),
-        ));
+    if flags.tls_min_version == TlsVersion::V1_3 && !named.is_empty() && !named.iter().any(is_new) {
+        return conflict(
+            "no usable cipher suite: --cipher-suites has TLS 1.2 suites only, --tls-min-version is TLS1.3",
+        );
     }
     Ok(named.into_iter().filter(|name| classify(name) == Suite::Supported).collect())
 }

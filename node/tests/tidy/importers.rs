@@ -138,7 +138,7 @@ const RULES: [Rule; 16] = [
         why: "authentication code is in one place, where it can be reviewed as a whole",
     },
     Rule {
-        paths: &["clap", "serde_yaml_ng"],
+        paths: &["clap", "serde_saphyr"],
         allowed: &["config/", "cli/", "main.rs"],
         why: "only the top layer parses settings; the other layers get typed values",
     },

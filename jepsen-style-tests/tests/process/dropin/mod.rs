@@ -140,7 +140,7 @@ async fn etcd_config_file_is_read() {
     let ports = Ports::take();
     let file = folder.path().join("etcd.conf.yml");
     let text = format!(
-        "name: 'filed'\ndata-dir: {}\nlisten-client-urls: {}\nadvertise-client-urls: {}\nlisten-peer-urls: {}\n\
+        "\u{feff}name: 'filed'\ndata-dir: {}\nlisten-client-urls: {}\nadvertise-client-urls: {}\nlisten-peer-urls: {}\n\
          initial-advertise-peer-urls: {}\ninitial-cluster: filed={}\ninitial-cluster-token: etcd-cluster\n\
          initial-cluster-state: 'new'\nelection-timeout: 1000\nlog-outputs: [stderr, '{}']\n\
          watch-progress-notify-interval: 5000000000\ngrpc-keepalive-interval: 7200000000000\nproxy: 'off'\n\

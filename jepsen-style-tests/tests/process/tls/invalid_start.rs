@@ -27,8 +27,10 @@ fn invalid_tls_settings_fail_startup_with_reason() {
     let locked = fixture.path("locked.pem");
     std::fs::write(&locked, "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n")
         .expect("a file can be written");
+    let cut = fixture.path("cut.pem");
+    std::fs::write(&cut, fixture.authority.pem() + &fixture.authority.pem()[100..]).expect("a file can be written");
     let Pair { certificate, key, .. } = &good;
-    let rows: [Row<'_>; 8] = [
+    let rows: [Row<'_>; 9] = [
         (&missing, key, None, ["missing.pem", "TLS file unreadable"]),
         (&text, key, None, ["text.pem", "no certificate"]),
         (certificate, &text, None, ["text.pem", "no private key"]),
@@ -36,6 +38,7 @@ fn invalid_tls_settings_fail_startup_with_reason() {
         (certificate, &other.key, None, ["certificate and key do not match", "n2"]),
         (&over.certificate, &over.key, None, ["certificate expired", "over"]),
         (certificate, key, Some(("trusted-ca-file", &text)), ["text.pem", "no certificate"]),
+        (certificate, key, Some(("trusted-ca-file", &cut)), ["cut.pem", "cut off"]),
         (certificate, key, Some(("client-crl-file", &text)), ["text.pem", "no revocation list"]),
     ];
     for (certificate, key, further, words) in rows {

@@ -1,6 +1,6 @@
 //! Parses a command line like Go: one dash or two, a value after `=` or as the next argument, switches without value.
 
-use holdfast_node::config::{CompatMode, FlagKind, FlagLookup, Switch, look_up_flag, switch};
+use holdfast_node::config::{CompatMode, FlagKind, FlagLookup, look_up_flag, switch};
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum ParsedArgs {
@@ -39,7 +39,7 @@ enum FlagArity {
 fn flag_arity(name: &str) -> Option<FlagArity> {
     let of_shape = |kind| match kind {
         FlagKind::Switch => FlagArity::Switch,
-        FlagKind::Value | FlagKind::Duration => FlagArity::Value,
+        FlagKind::Duration | FlagKind::List | FlagKind::Text | FlagKind::Value => FlagArity::Value,
     };
     match name {
         "config-file" => Some(FlagArity::Value),
@@ -91,7 +91,7 @@ pub fn parse(words: &[String]) -> Result<ParsedArgs, FlagError> {
         match name {
             // etcd ignores everything after it.
             "help" | "h" => return Ok(ParsedArgs::Help),
-            "version" => is_version = switch(&value) == Ok(Switch::On),
+            "version" => is_version = switch(&value) == Ok(true),
             "config-file" => config_file = Some(value),
             _ => {
                 flags.retain(|(known, _)| known != name);

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use holdfast_node::config::{ETCD_ONLY_FLAGS, EtcdFlagPolicy, FlagKind, SETTINGS, has_no_effect};
+use holdfast_node::config::{CompatMode, ETCD_ONLY_FLAGS, EtcdFlagPolicy, FlagKind, FlagSpec};
 
 /// Also printed after an invalid command line, as in etcd.
 pub const USAGE: &str = "\
@@ -25,16 +25,16 @@ pub fn text() -> String {
     let mut text = USAGE.to_owned();
     let mut group = "";
     // Writing to a string cannot fail.
-    for setting in SETTINGS.iter().filter(|setting| !has_no_effect(setting)) {
+    for setting in CompatMode::Etcd.settings().filter(|setting| !setting.has_no_effect()) {
         if setting.group != group {
             group = setting.group;
             let _infallible = write!(text, "\n{group}:\n");
         }
-        let _infallible = writeln!(text, "  --{} {}\n    {}.", setting.name, setting.placeholder, setting.help);
+        let _infallible = writeln!(text, "  --{} {}\n    {}.", setting.name, setting.placeholder, setting.help());
     }
     let _infallible = write!(text, "\nAccepted, named in the log, without effect:\n");
-    for setting in SETTINGS.iter().filter(|setting| has_no_effect(setting)) {
-        let _infallible = writeln!(text, "  --{} {}\n    {}.", setting.name, setting.placeholder, setting.help);
+    for setting in CompatMode::Etcd.settings().filter(FlagSpec::has_no_effect) {
+        let _infallible = writeln!(text, "  --{} {}\n    {}.", setting.name, setting.placeholder, setting.help());
     }
     for etcd_flag in ETCD_ONLY_FLAGS {
         if let EtcdFlagPolicy::Ignored(why) | EtcdFlagPolicy::AlwaysOn(why) = etcd_flag.policy {
@@ -58,7 +58,7 @@ fn placeholder(kind: FlagKind) -> &'static str {
     match kind {
         FlagKind::Switch => " true|false",
         FlagKind::Duration => " DURATION",
-        FlagKind::Value => " ...",
+        FlagKind::List | FlagKind::Text | FlagKind::Value => " ...",
     }
 }
 
@@ -69,8 +69,10 @@ mod tests {
     #[test]
     fn help_lists_every_flag() {
         let text = text();
-        let names =
-            SETTINGS.iter().map(|setting| setting.name).chain(ETCD_ONLY_FLAGS.iter().map(|etcd_flag| etcd_flag.name));
+        let names = CompatMode::Etcd
+            .settings()
+            .map(|setting| setting.name)
+            .chain(ETCD_ONLY_FLAGS.iter().map(|etcd_flag| etcd_flag.name));
         for name in names {
             assert!(text.contains(&format!("\n  --{name} ")), "{name}");
         }

@@ -40,7 +40,7 @@ pub fn run(words: &[String]) -> u8 {
     let file = config_file.map(PathBuf::from).or_else(|| config_file_of(&environment));
     match serve::configure(CompatMode::Etcd, &flags, &environment, file.as_deref()) {
         Ok(config) => start(config, words),
-        Err(ConfigError::Invalid { from: Some(Source::Flag), setting, given, expected }) => {
+        Err(ConfigError::Invalid { from: Source::Flag, setting, given, expected }) => {
             let name = setting.trim_start_matches('-');
             print::error(&format!("invalid value {given:?} for flag -{name}: expected {expected}\n{}", help::USAGE));
             EXIT_USAGE
