@@ -1,11 +1,11 @@
-// Tests the console behind TLS, on a secondary, and during a migration. Each test has its own members.
+// Tests the console with TLS, under a host name, on a secondary, and during a migration. Each test has its own members.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { join, resolve } from "node:path";
 import { test } from "node:test";
-import { click, logIn, openUrl, screenshot, search, shows, showValues } from "./browser.js";
+import { click, enter, logIn, openUrl, screenshot, search, shows, showValues } from "./browser.js";
 import { Cluster, freeUrls } from "./cluster.js";
 
 const ETCD = resolve(process.env.ETCD ?? "../../target/tools/etcd");
@@ -58,6 +58,19 @@ test("with TLS, the browser needs a client certificate, and then a login", async
     await showsValue(page, "key", "over TLS");
 });
 
+test("without TLS, the console works under the advertised name, and another name is rejected", async (context) => {
+    const cluster = await plan(context);
+    // Chromium resolves these names to loopback by itself.
+    const [advertised, other] = ["n1", "other"].map((name) =>
+        cluster.urls[0].replace("127.0.0.1", `${name}.localhost`),
+    );
+    cluster.flags = { "advertise-client-urls": advertised };
+    cluster.startAll();
+    await cluster.ctl("--command-timeout=60s", "put", "key", "by name");
+    await showsValue(await openUrl(context, advertised), "key", "by name");
+    await shows(await openUrl(context, other), "body", "--host-whitelist=other.localhost");
+});
+
 test("secondary names its primary and the age of its keys, and the primary lists it", async (context) => {
     const [east, west] = [await plan(context), await plan(context)];
     east.flags = { "initial-cluster-token": "east" };
@@ -75,6 +88,9 @@ test("secondary names its primary and the age of its keys, and the primary lists
     await showsValue(secondary, "key", "from the east");
     await shows(secondary, "#secondary", /not the primary.*up to \d+ s behind/);
     await screenshot(secondary, "secondary-key");
+    await search(secondary, "");
+    await enter(secondary, "Changed since", "1h");
+    await shows(secondary, "#changes li", "key");
 
     const primary = await openUrl(context, east.urls[0]);
     await shows(primary, "#replication tbody tr", /^west/);
