@@ -7,7 +7,7 @@ use holdfast_proto::archive::{Drill, LogEnd, Pruned};
 use holdfast_proto::v1::{ArchiveInspection, ArchiveListing, DrillReport, RestorableRange};
 
 use super::error::split_damage;
-use super::objects::{BASES, DRILLS, ENDS, EPOCHS, FILES, LOG, PROBES, PRUNED, numbers_in};
+use super::objects::{BASES, DRILLS, ENDS, EPOCHS, FILES, LOG, PROBES, PRUNED, SECONDARIES, numbers_in};
 use super::{Archive, ArchiveError, Base, ObjectInfo};
 
 /// The newest records of the log's end that are tried, until one is whole.
@@ -41,6 +41,8 @@ pub struct Catalog {
     pub(super) drills: Vec<ObjectInfo>,
     pub(super) probes: Vec<ObjectInfo>,
     pub(super) epochs: Vec<ObjectInfo>,
+    /// Of secondaries, oldest first.
+    pub(super) reports: Vec<ObjectInfo>,
     /// The sum of all prune records.
     pub(super) pruned: Pruned,
     objects: u64,
@@ -86,6 +88,8 @@ impl Catalog {
                 catalog.probes.push(object);
             } else if numbers_in::<2>(key, EPOCHS).is_some() || numbers_in::<1>(key, EPOCHS).is_some() {
                 catalog.epochs.push(object);
+            } else if numbers_in::<2>(key, SECONDARIES).is_some() {
+                catalog.reports.push(object);
             } else {
                 let problem = format!("{key}: not an object of this archive");
                 catalog.unreadable.push((object, problem));
@@ -97,7 +101,8 @@ impl Catalog {
 
     /// Of the objects that retention may delete.
     pub(super) fn prunable_keys(&self) -> BTreeSet<&str> {
-        let records = [&self.manifests, &self.prune_records, &self.drills, &self.ends].into_iter().flatten();
+        let records =
+            [&self.manifests, &self.prune_records, &self.drills, &self.ends, &self.reports].into_iter().flatten();
         let objects = self.segments.iter().map(|entry| &entry.object).chain(self.files.values()).chain(records);
         objects.map(|object| object.key.as_str()).collect()
     }

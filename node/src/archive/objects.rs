@@ -36,6 +36,7 @@ pub(super) const FILES: &str = "files";
 pub(super) const PRUNED: &str = "pruned";
 pub(super) const DRILLS: &str = "drills";
 pub(super) const EPOCHS: &str = "epochs";
+pub(super) const SECONDARIES: &str = "secondaries";
 pub(super) const PROBES: &str = "doctor";
 
 /// Larger than a segment with the largest entry.

@@ -116,7 +116,7 @@ impl<'a> Plan<'a> {
         unused.extend(expired.map(|entry| &entry.object));
         let last_passed = catalog.last_passed_drill().map(|(_, object)| object);
         unused.extend(catalog.drills.iter().rev().skip(DRILLS_KEPT).filter(|drill| Some(*drill) != last_passed));
-        unused.extend(&catalog.probes);
+        unused.extend(catalog.probes.iter().chain(catalog.outdated_reports()));
         let newest_end = Some([catalog.recorded_end, catalog.recorded_unix_ms]);
         unused.extend(catalog.ends.iter().filter(|end| log_end_in(&end.key) < newest_end));
         unused.retain(|object| self.is_old(object));

@@ -7,6 +7,7 @@
 //!   lookahead.rs     the same, if it has a delay         proposes the primary's newest users
 //!   comparison.rs    a secondary's leader, every 10 s    compares its keys with each new base
 //!   records.rs       any leader, every 2 s               records promotions in archives, and finds a forced one
+//!   secondaries.rs   all clusters, every 5 s             a secondary reports its lag, and its primary reads that
 //!   switch.rs        the member that an operator calls   demotion and promotion
 //!   lost_writes.rs   the same                            what a forced promotion has left behind
 //!   migration/       see there                           the move from etcd
@@ -19,6 +20,7 @@ mod lookahead;
 mod lost_writes;
 mod migration;
 mod records;
+mod secondaries;
 mod status;
 mod switch;
 
@@ -63,6 +65,7 @@ pub struct Replicator {
     deps: ReplicatorDeps,
     /// By their URLs.
     stores: Mutex<BTreeMap<String, ArchiveStore>>,
+    reports: Mutex<secondaries::Reports>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -94,7 +97,7 @@ impl ReplicationError {
 impl Replicator {
     /// Also starts the background tasks.
     pub fn start(deps: ReplicatorDeps) -> Arc<Self> {
-        let replicator = Arc::new(Self { deps, stores: Mutex::default() });
+        let replicator = Arc::new(Self { deps, stores: Mutex::default(), reports: Mutex::default() });
         let halt = replicator.member().halt();
         if !replicator.member().is_witness() {
             replicator.member().applier().role.set_in_doubt(replicator.own_archive().is_some());
@@ -102,6 +105,7 @@ impl Replicator {
             halt.supervise("lookahead", lookahead::run(Arc::clone(&replicator)));
             halt.supervise("migration-login", Arc::clone(replicator.migrator()).keep_login());
             halt.supervise("base-comparison", comparison::run(Arc::clone(&replicator)));
+            halt.supervise("secondary-reports", secondaries::run(Arc::clone(&replicator)));
             halt.supervise("epoch-records", records::run(Arc::clone(&replicator)));
         }
         replicator

@@ -1,4 +1,5 @@
-//! The role and the progress of the cluster, for operators and metrics. All of it comes from the applied state.
+//! The role and the progress of the cluster, for operators and metrics. It comes from the applied state,
+//! except for the list of secondaries.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::health::{Problem, Remedy};
 use crate::member::RequestError;
 
 /// Beyond the delay. As in the alerts.
-const LAG_MS_MAX: u64 = 30_000;
+pub(super) const LAG_MS_MAX: u64 = 30_000;
 /// Of a successor's own archive.
 const ARCHIVE_LAG_MS_MAX: u64 = 5000;
 
@@ -21,6 +22,7 @@ impl Replicator {
         let (member, row) = (self.member(), self.member().replication());
         let mut status = status_of(&row, self.cluster()?, member.peers().wall_clocks().cluster_unix_ms());
         status.warnings = self.problems().iter().map(Problem::warning).collect();
+        status.secondaries = self.secondaries();
         if status.role() == Role::Secondary {
             let progress = row.progress();
             // A witness has no revision.
@@ -55,7 +57,9 @@ impl Replicator {
     /// For `holdfastctl status`. The texts are equal on all members, so that each is shown once.
     pub fn problems(&self) -> Vec<Problem> {
         let now = self.member().peers().wall_clocks().cluster_unix_ms();
-        problems_of(&self.member().replication(), now)
+        let mut problems = problems_of(&self.member().replication(), now);
+        problems.extend(self.secondaries().iter().filter_map(super::secondaries::problem_of));
+        problems
     }
 
     pub fn update_gauges(&self) {

@@ -127,6 +127,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
             "replication promote --endpoints east-1:2379 --back-from west-1:2379",
             "replication promote --endpoints west-1:2379 --force",
             "replication lost-writes -w json",
+            "replication forget west",
             "snapshot save backup.db --endpoints 127.0.0.1:2379",
             "compaction 1200",
             "compaction 10m",

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use holdfast_client::proto::v1::{BaseComparison, Fork, ReplicatedCluster, ReplicationStatus};
+use holdfast_client::proto::cluster_text;
+use holdfast_client::proto::v1::{BaseComparison, Fork, ReplicatedCluster, ReplicationStatus, Secondary};
 
 use crate::output::age::when;
-use crate::output::{Object, counted, go, to_json};
+use crate::output::{Object, ToJson, counted, go, to_json};
 
 pub(crate) fn seconds(ms: u64) -> String {
     if ms < 120_000 { format!("{:.1} s", ms as f64 / 1000.0) } else { go::duration(Duration::from_secs(ms / 1000)) }
@@ -13,7 +14,23 @@ pub(crate) fn seconds(ms: u64) -> String {
 
 pub(crate) fn lag(status: &ReplicationStatus) -> String {
     let lag = format!("{}, {}", seconds(status.lag_ms), counted(status.lag_revisions.unsigned_abs(), "revision"));
-    if status.delay_ms == 0 { lag } else { format!("{lag}; the delay is {}", seconds(status.delay_ms)) }
+    with_delay(lag, status.delay_ms)
+}
+
+fn with_delay(lag: String, delay_ms: u64) -> String {
+    if delay_ms == 0 { lag } else { format!("{lag}; the delay is {}", seconds(delay_ms)) }
+}
+
+/// A line for each secondary of a primary.
+pub(crate) fn secondaries(status: &ReplicationStatus) -> impl Iterator<Item = String> {
+    status.secondaries.iter().map(|secondary| {
+        let (cluster, revision) = (cluster_text(secondary.cluster.as_ref()), secondary.revision);
+        let stalled = if secondary.problem.is_empty() { "" } else { "STALLED " };
+        with_delay(
+            format!("{cluster}, {stalled}at revision {revision}; lag {}", seconds(secondary.lag_ms)),
+            secondary.delay_ms,
+        )
+    })
 }
 
 pub(crate) fn comparison(status: &ReplicationStatus) -> String {
@@ -46,7 +63,15 @@ to_json!(
         .message("comparison", status.comparison.as_ref())
         .message("fork", status.fork.as_ref())
         .unless_zero("is_fork_marked", status.is_fork_marked)
+        .always("secondaries", status.secondaries.iter().map(ToJson::json).collect::<Vec<_>>())
         .always("warnings", &status.warnings),
+    Secondary: secondary => Object::default()
+        .message("cluster", secondary.cluster.as_ref())
+        .always("reported_unix_ms", secondary.reported_unix_ms)
+        .always("lag_ms", secondary.lag_ms)
+        .always("delay_ms", secondary.delay_ms)
+        .always("revision", secondary.revision)
+        .unless_zero("problem", &secondary.problem),
     ReplicatedCluster: cluster => Object::default()
         .always("id", cluster.id)
         .always("name", &cluster.name)

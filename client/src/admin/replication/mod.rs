@@ -12,8 +12,9 @@ use holdfast_proto::v1::promote_request::{Force, Kind};
 use holdfast_proto::v1::replication_client::ReplicationClient;
 use holdfast_proto::v1::topology_client::TopologyClient;
 use holdfast_proto::v1::{
-    BackupProgress, DeclineRequest, DemoteRequest, DescribeRequest, LostWrite, LostWritesRequest, LostWritesSummary,
-    PromoteRequest, ReplicatedCluster, ReplicationStatus, ReplicationStatusRequest,
+    BackupProgress, DeclineRequest, DemoteRequest, DescribeRequest, ForgetSecondaryRequest, LostWrite,
+    LostWritesRequest, LostWritesSummary, PromoteRequest, ReplicatedCluster, ReplicationStatus,
+    ReplicationStatusRequest,
 };
 
 use crate::admin::long_operation::{interrupted, next_message};
@@ -67,6 +68,13 @@ impl Client {
             Err(error) if error.code() == Some(Code::Unimplemented) => Ok(false),
             described => described.map(|description| description.is_secondary),
         }
+    }
+
+    /// Makes the primary stop listing a secondary that is gone for good. `name` may be its id in hexadecimal.
+    pub async fn forget_secondary(&self, name: &str) -> Result<ReplicationStatus, Error> {
+        let send = |channel, request| async move { ReplicationClient::new(channel).forget(request).await };
+        let route = Route { is_idempotent: true, ..Route::write() };
+        self.unary(route, ForgetSecondaryRequest { name: name.to_owned() }, send).await
     }
 
     /// Stops the writes of the primary of `epoch`, and allows `successor` to be promoted.

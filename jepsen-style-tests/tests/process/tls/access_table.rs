@@ -255,7 +255,7 @@ fn operator_rows(peer_url: &str) -> Vec<Row> {
         ("holdfast.v1.Backup", "Verify CreateBase Prune Doctor Drill", Needs::Backup),
         ("holdfast.v1.Backup", "ReadKeys ReadHistory Keyring", Needs::Root),
         ("holdfast.v1.Replication", "Status", Needs::User),
-        ("holdfast.v1.Replication", "Demote Decline Promote LostWrites", Needs::Root),
+        ("holdfast.v1.Replication", "Demote Decline Promote LostWrites Forget", Needs::Root),
         ("holdfast.v1.Migration", "Start Verify Cutover Abort Finish", Needs::Root),
         ("holdfast.v1.Migration", "Status", Needs::Monitor),
         ("holdfast.v1.Policy", "SetLimit SetSwitch", Needs::Operator),

@@ -80,7 +80,10 @@ impl BackupService {
     }
 
     async fn answer_status(&self, call: CallContext) -> Result<BackupStatusResponse, Status> {
-        let status = self.archiver.as_ref().map(Archiver::status).unwrap_or_default();
+        let status = match &self.archiver {
+            Some(archiver) => archiver.checked_status().await,
+            None => BackupStatusResponse::default(),
+        };
         // The rest is of use also if the state does not answer.
         let read = self.context.reads().lookup(call.class, call.deadline, history_start);
         let history_start = rt::timeout(STATE_TIMEOUT, Box::pin(read)).await.ok().and_then(|read| read.ok()?.ok());

@@ -143,7 +143,10 @@ impl Replication for ReplicationService {
     }
 
     async fn forget(&self, request: Request<ForgetSecondaryRequest>) -> Result<Response<ReplicationStatus>, Status> {
-        self.forget.unary(request, async |_, _| self.current()).await
+        let answer = async |ForgetSecondaryRequest { name }, call: CallContext| {
+            self.change(&call, self.replicator.forget(&name)).await
+        };
+        self.forget.unary_about(format!("secondary {:?}", request.get_ref().name), request, answer).await
     }
 
     async fn lost_writes(

@@ -37,6 +37,8 @@ pub(super) struct ArchiveState {
     pub has_diverged: bool,
     /// See [`MemberState::is_separate`].
     pub is_separate: bool,
+    /// The key of a base that this member could not read at its last attempt, and why.
+    pub unreadable_base: Option<(String, String)>,
     /// Of the next base. A repeated attempt finds the chunks of the one before.
     pub upload_id: u64,
     /// The last entry that this member has recorded as the end of the log.
@@ -76,6 +78,7 @@ impl ArchiveState {
             has_resumed: false,
             has_diverged: false,
             is_separate: false,
+            unreadable_base: None,
             upload_id: rt::random_u64(),
             recorded_end: 0,
         }
@@ -145,6 +148,12 @@ impl ArchiveState {
             .as_ref()
             .zip(self.summary.damage.as_ref())
             .is_some_and(|(base, damage)| damage.base == base.key)
+    }
+
+    /// Why this member could not read the newest base at its last attempt.
+    pub fn read_error(&self) -> Option<&str> {
+        let (key, error) = self.unreadable_base.as_ref()?;
+        self.summary.base.as_ref().filter(|base| base.key == *key).map(|_| error.as_str())
     }
 
     /// Whether the newest base and the log after it lead to the position.

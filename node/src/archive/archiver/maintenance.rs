@@ -43,7 +43,9 @@ pub(super) async fn run(archiver: Archiver) {
     rt::every(POLL_INTERVAL, async move || {
         let has_resumed = std::mem::take(&mut archiver.inner.knowledge.lock().has_resumed);
         let base = archiver.summary().base.map(|base| base.key);
-        if has_resumed || base != checked_base || rt::elapsed_since(checked_at) > BASE_CHECK_INTERVAL {
+        let has_failed = archiver.inner.knowledge.lock().read_error().is_some();
+        let interval = if has_failed { RETRY_INTERVAL } else { BASE_CHECK_INTERVAL };
+        if has_resumed || base != checked_base || rt::elapsed_since(checked_at) > interval {
             // Other members may know only a base that has expired since.
             if let Some(key) = &base
                 && let Some(damage) = archiver.check_base(key).await
@@ -157,11 +159,18 @@ impl Archiver {
         }
     }
 
+    /// Reads the manifest, and keeps the result for the status.
+    pub(super) async fn read_base(&self, key: &str) -> Result<(), ArchiveError> {
+        let read = self.archive()?.without_retries().get_base(key).await.map(drop);
+        self.inner.knowledge.lock().unreadable_base = read.as_ref().err().map(|it| (key.to_owned(), it.to_string()));
+        read
+    }
+
     /// Returns the damage of the manifest, unless only this member's store lacks it. Uploads report other errors of the
     /// store.
     async fn check_base(&self, key: &str) -> Option<String> {
-        let damage = match self.archive().ok()?.without_retries().get_base(key).await {
-            Ok(_) => None,
+        let damage = match self.read_base(key).await {
+            Ok(()) => None,
             Err(error) if error.is_damage() => Some(error.to_string()),
             // Otherwise a follower with a wrong key would be noticed only when it becomes the leader.
             Err(error @ ArchiveError::Key(_)) => {

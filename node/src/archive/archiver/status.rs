@@ -1,4 +1,4 @@
-//! The state of the archive for operators and metrics, without access to the store.
+//! The state of the archive for operators and metrics.
 
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ const LAG_MS_MAX: u64 = 10_000;
 const DRILL_AGE_MS_MAX: u64 = 8 * 24 * 3600 * 1000;
 /// Of the log's time, ahead of this member's clock.
 const CLOCK_DIFFERENCE_MS_MAX: u64 = 10_000;
+/// For the store, while an operator waits.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Archiver {
     /// The age of the oldest applied write that may not be archived. The position is up to a second old.
@@ -29,7 +31,16 @@ impl Archiver {
     /// For `holdfastctl status`. The texts are equal on all members, so that each is shown once.
     pub fn problems(&self) -> Vec<Problem> {
         let separate = self.separate_stores().map(|text| Problem::new(text, Remedy::ARCHIVE_NOT_SHARED));
-        separate.into_iter().chain(self.lag_problem()).collect()
+        separate.or_else(|| self.unreadable_problem()).into_iter().chain(self.lag_problem()).collect()
+    }
+
+    fn unreadable_problem(&self) -> Option<Problem> {
+        let text = "archive unreadable: its newest base could not be restored now";
+        self.read_error().map(|_| Problem::new(text.to_owned(), Remedy::ARCHIVE_UNREADABLE))
+    }
+
+    fn read_error(&self) -> Option<String> {
+        self.inner.knowledge.lock().read_error().map(str::to_owned)
     }
 
     fn lag_problem(&self) -> Option<Problem> {
@@ -38,15 +49,26 @@ impl Archiver {
         Some(Problem { age: Some(age), ..Problem::new(text, Remedy::ARCHIVE_LAG) })
     }
 
-    /// Without a header.
+    /// Like [`Self::status`], after an attempt to read the newest base.
+    pub async fn checked_status(&self) -> BackupStatusResponse {
+        if let Some(base) = self.summary().base
+            && rt::timeout(CHECK_TIMEOUT, Box::pin(self.read_base(&base.key))).await.is_err()
+        {
+            self.inner.knowledge.lock().unreadable_base = Some((base.key, format!("no answer in {CHECK_TIMEOUT:?}")));
+        }
+        self.status()
+    }
+
+    /// Without a header, and without access to the store.
     pub fn status(&self) -> BackupStatusResponse {
         let is_shared = self.separate_stores().is_none();
+        let is_readable = self.read_error().is_none();
         let (lag_ms, summary) = (self.lag_ms(), self.summary());
         let archived = summary.position.map_or(0, |position| position.revision);
         let mut status = BackupStatusResponse {
             url: self.settings().location.url.clone(),
             timeline: self.archive().map(|archive| archive.timeline().to_owned()).unwrap_or_default(),
-            is_restorable: is_shared && self.inner.knowledge.lock().is_restorable(),
+            is_restorable: is_shared && is_readable && self.inner.knowledge.lock().is_restorable(),
             revision: archived.max(summary.base.as_ref().map_or(0, |base| base.revision)),
             is_encrypted: self.settings().location.keys.is_any(),
             lag_ms,
@@ -73,6 +95,8 @@ impl Archiver {
         }
         if let Some(text) = self.separate_stores() {
             warnings.push(Problem::new(text, Remedy::ARCHIVE_NOT_SHARED).warning());
+        } else if let Some(error) = self.read_error().filter(|_| !self.inner.knowledge.lock().is_base_damaged()) {
+            warnings.push(format!("the newest base cannot be read: {error}; see docs/runbooks/archive-lag.md"));
         } else if !status.is_restorable {
             warnings.push(match damage {
                 Some(detail) => {
@@ -97,15 +121,20 @@ impl Archiver {
                 warnings.push("the last restore drill is older than 8 days; set --drill-schedule".to_owned());
             }
         }
-        let advise = |switch| format!("switched off: {}; `holdfastctl switch on` resumes", describe_switch(&switch));
+        let advise = |switch| {
+            format!("switched off: {}; `holdfastctl switch on archive-uploads` resumes", describe_switch(&switch))
+        };
         warnings.extend(self.switched_off().map(advise));
         warnings.extend(self.setup_warnings());
         warnings
     }
 
     /// The switch, if an operator has turned uploads off. The operator's own commands still upload.
+    ///
+    /// It applies only to a primary. No other cluster could switch it on again, and a superseded one has the only copy
+    /// of its last writes.
     pub(super) fn switched_off(&self) -> Option<Switch> {
-        self.member().switched_off(Feature::ArchiveUploads)
+        self.member().switched_off(Feature::ArchiveUploads).filter(|_| self.member().replication().is_primary())
     }
 
     /// About the settings and clocks of the members.

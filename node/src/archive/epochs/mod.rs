@@ -8,6 +8,7 @@
 //! the clusters that may still be primaries, where it is *the mark*. Retention keeps them all.
 
 mod lineage;
+mod secondaries;
 
 use bytes::Bytes;
 use holdfast_proto::archive::EpochRecord;

@@ -19,7 +19,7 @@ use holdfast_client::{Client, Code, Error, Switchover, SwitchoverError};
 use self::force::ForceArgs;
 use self::output::{Outcome, name};
 use crate::failure::{Failure, warn};
-use crate::output::go;
+use crate::flags::values::positive_duration;
 use crate::session::Session;
 use crate::session::endpoints::require_one_cluster;
 
@@ -29,7 +29,7 @@ it again: it completes the switch, or goes back. The exit code is 0 only if --to
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReplicationCommand {
-    /// Shows role, source, lag and the last comparison; exit code 10 with a problem, 11 if demoted or superseded
+    /// Shows the role, and its source or secondaries; exit code 10 with a problem, 11 if demoted or superseded
     Status,
     /// Makes a secondary the primary, without the loss of a write
     #[command(after_help = SWITCHOVER_HELP)]
@@ -40,6 +40,11 @@ pub(crate) enum ReplicationCommand {
     Promote(PromoteArgs),
     /// Lists the writes that the last forced promotion has lost; exit code 10 if the list may be incomplete
     LostWrites,
+    /// On the primary: stops listing a secondary that is gone for good
+    Forget {
+        /// Name or ID of its cluster
+        secondary: String,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -48,7 +53,7 @@ pub(crate) struct SwitchArgs {
     #[arg(long, required = true, value_delimiter = ',', value_name = "ENDPOINTS")]
     to: Vec<String>,
     /// How long to wait for the secondary to catch up, and for a cluster that does not answer
-    #[arg(long, default_value = "30s", value_parser = go::parse_duration)]
+    #[arg(long, default_value = "30s", value_parser = positive_duration)]
     timeout: Duration,
 }
 
@@ -73,6 +78,11 @@ pub(crate) async fn replication(session: &Session, command: ReplicationCommand) 
         ReplicationCommand::Promote(args) if args.back_from.is_empty() => promote(session).await,
         ReplicationCommand::Promote(args) => go_back(session, &args.back_from).await,
         ReplicationCommand::LostWrites => lost_writes::list(session).await,
+        ReplicationCommand::Forget { secondary } => {
+            let status = session.client.forget_secondary(&secondary).await?;
+            let lines = vec![format!("Secondary {secondary} is forgotten. If it still runs, it will be listed again.")];
+            session.printer.show(&Outcome { status, write_outage: None, lines })
+        }
     }
 }
 

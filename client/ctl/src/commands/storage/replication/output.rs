@@ -6,7 +6,7 @@ use holdfast_client::proto::v1::ReplicationStatus;
 use holdfast_client::proto::v1::replication_status::Role;
 use holdfast_client::proto::{cluster_text, utc_text};
 
-use crate::output::replication::{comparison, lag};
+use crate::output::replication::{comparison, lag, secondaries};
 use crate::output::{ByteStyle, Object, Simple, Table, Tabular, lines, to_json};
 
 /// The result of a command that changes a role.
@@ -49,6 +49,7 @@ impl Simple for ReplicationStatus {
                 format!("Switchover:  {readiness}"),
             ]);
         }
+        text.extend(secondaries(self).map(|secondary| format!("Secondary:   {secondary}")));
         text.extend(self.fork.as_ref().map(|fork| {
             // A demoted primary that is forced back replaces its successor.
             let is_back =
@@ -68,7 +69,9 @@ impl Tabular for ReplicationStatus {
         let mut row = vec![name(self), self.role_text(), self.epoch.to_string()];
         row.extend([source, lag(self), comparison(self)].map(|cell| if is_following { cell } else { String::new() }));
         row.push(self.warnings.join("; "));
-        Some(vec![Table::new(&["CLUSTER", "ROLE", "EPOCH", "SOURCE", "LAG", "COMPARISON", "PROBLEMS"], [row])])
+        let own = Table::new(&["CLUSTER", "ROLE", "EPOCH", "SOURCE", "LAG", "COMPARISON", "PROBLEMS"], [row]);
+        let listed = Table::new(&["SECONDARY"], secondaries(self).map(|secondary| vec![secondary]));
+        Some(if self.secondaries.is_empty() { vec![own] } else { vec![own, listed] })
     }
 }
 
