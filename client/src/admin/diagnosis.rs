@@ -18,7 +18,7 @@ use holdfast_proto::v1::{Problem, TopologyMember, TopologyRequest, TopologyRespo
 use tonic::{Code, Status};
 
 use crate::admin::topology::{
-    OTHER_CLUSTER, UNREACHABLE, best_view, cluster_of, removed, sees_working_leader, topology_at,
+    OTHER_CLUSTER, UNREACHABLE, best_view, cluster_found_by, cluster_of, removed, sees_working_leader, topology_at,
 };
 use crate::connection::connect::{NO_LOGIN, reason, url_of};
 use crate::retry::{self, FailureKind, RequestKind};
@@ -126,18 +126,21 @@ impl Client {
         let mut queries: FuturesUnordered<_> = self.endpoints().into_iter().map(|given| query(given, None)).collect();
         let mut replies = Replies::default();
         while let Some((url, result)) = queries.next().await {
-            match result {
+            let (cluster_id, mut new) = match &result {
                 Ok(answer) => {
                     let is_new = |member: &&TopologyMember| !member.client_urls.iter().any(|url| queried.contains(url));
                     let new = answer.members.iter().filter(is_new).filter_map(|member| member.client_urls.first());
-                    let new: Vec<String> = new.cloned().collect();
-                    // A later query would take a slow member for a frozen one.
-                    if rt::time_until(end) > Duration::from_millis(PEER_WAIT_MS.into()) {
-                        queries.extend(new.iter().map(|url| query(url.clone(), cluster_of(&answer))));
-                        queried.extend(new);
-                    }
-                    replies.answers.push(answer);
+                    (cluster_of(answer), new.cloned().collect())
                 }
+                Err(status) => cluster_found_by(status).map_or((None, Vec::new()), |(id, urls)| (Some(id), urls)),
+            };
+            // A later query would take a slow member for a frozen one.
+            if rt::time_until(end) > Duration::from_millis(PEER_WAIT_MS.into()) {
+                new.retain(|url: &String| queried.insert(url.clone()));
+                queries.extend(new.into_iter().map(|url| query(url, cluster_id)));
+            }
+            match result {
+                Ok(answer) => replies.answers.push(answer),
                 Err(status) => drop(replies.failures.insert(url, status)),
             }
         }

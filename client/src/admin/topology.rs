@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::{ResponseHeader, StatusRequest};
+use holdfast_proto::metadata::{CLUSTER_ID, MEMBERS};
 use holdfast_proto::v1::topology_client::TopologyClient;
 use holdfast_proto::v1::topology_member::Role;
 use holdfast_proto::v1::{Availability, TopologyMember, TopologyRequest, TopologyResponse};
@@ -49,6 +50,9 @@ impl Client {
         checked?;
         if failed.as_ref().is_some_and(|status| self.core.is_token_error(status.message())) {
             (seen, failed) = self.query_topology(&given, None).await;
+        }
+        if let Some((cluster_id, urls)) = failed.as_ref().filter(|_| seen.is_empty()).and_then(cluster_found_by) {
+            (seen, _) = self.query_topology(&urls, Some(cluster_id)).await;
         }
         let Some(best) = best_view(&seen) else {
             return Err(retry::into_error(
@@ -118,9 +122,16 @@ pub(crate) async fn topology_at(
         // A member that is starting holds a call for a part of its timeout, and then reports what it waits for.
         let mut request_of_status = tonic::Request::new(StatusRequest {});
         request_of_status.set_timeout(left());
-        let status = rt::timeout(left(), member.status(request_of_status)).await.map_err(silent)??.into_inner();
-        check_cluster(status.header)?;
-        if status.leader != 0 {
+        let has_leader = match rt::timeout(left(), member.status(request_of_status)).await.map_err(silent)? {
+            // Newer versions of etcd need a login for this. The next call shows that they have no topology.
+            Err(status) if status.code() == Code::InvalidArgument => false,
+            status => {
+                let status = status?.into_inner();
+                check_cluster(status.header)?;
+                status.leader != 0
+            }
+        };
+        if has_leader {
             connection = core.authenticate_connection(&slot, connection, deadline).await?;
             // A login waits for an election. The member would look frozen if its wait for the peers took the rest.
             let peer_wait = left().saturating_sub(ROUND_TRIP_MAX);
@@ -140,6 +151,13 @@ pub(crate) async fn topology_at(
 
 pub(crate) fn cluster_of(answer: &TopologyResponse) -> Option<u64> {
     answer.header.map(|header| header.cluster_id)
+}
+
+/// The id and the client URLs of the cluster that a member has found while it waits to join.
+pub(crate) fn cluster_found_by(rejection: &Status) -> Option<(u64, Vec<String>)> {
+    let text = |name: &str| rejection.metadata().get(name)?.to_str().ok();
+    let urls = text(MEMBERS)?.split(',').filter(|url| !url.is_empty()).map(str::to_owned);
+    Some((u64::from_str_radix(text(CLUSTER_ID)?, 16).ok()?, urls.collect()))
 }
 
 /// A rejection explains more than a member that is not ready, and that more than a missing answer.

@@ -1,6 +1,8 @@
 //! Members with `--join`, through `holdfastctl`. `archive/runbooks.rs` restores into them.
 
-use holdfast_jepsen::testbed::process::{Load, NodeIndex, ProcessCluster, ProcessClusterSpec, holdfastctl_bin};
+use holdfast_jepsen::testbed::process::{
+    Load, NodeIndex, ProcessCluster, ProcessClusterSpec, expect_status, holdfastctl_bin,
+};
 
 use crate::archive::fixture::{ctl, expect, run_words};
 
@@ -58,6 +60,10 @@ async fn emptied_majority_waits_and_init_creates_nothing() {
 
     cluster.spawn(2);
     cluster.wait_for_log(0, "has no leader").await;
+    // As in a pod, where `holdfastctl` knows only the member beside it.
+    let of_emptied = [format!("--endpoints={}", cluster.endpoint(0))];
+    expect_status(&of_emptied, 11, &["1 of 3 up", "NO QUORUM", "it waits to join"]).await;
+    expect(&run_words(&holdfastctl_bin(), &format!("{} topology", of_emptied[0])), 11, &["NO QUORUM"]);
     expect(&ctl(&cluster, "init"), 0, &["exists already"]);
     expect(&ctl(&cluster, "init --cluster-id=1"), 1, &["cluster ID mismatch"]);
     let survivor = cluster.client_of(2, std::time::Duration::from_secs(10));

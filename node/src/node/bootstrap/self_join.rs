@@ -138,6 +138,7 @@ impl<'a> Attempts<'a> {
             },
         };
         self.status.set_waiting(cause, &obstacle);
+        self.status.set_cluster(newest);
         if self.logged.admit((), &obstacle, rt::now()).is_some() {
             let silent: Vec<_> = errors.iter().map(|(url, error)| format!("{url}: {error}")).collect();
             tracing::warn!(reason = obstacle, no_answer = silent.join("; "), doc = DOC, "waiting to join");
@@ -179,12 +180,12 @@ impl<'a> Attempts<'a> {
             let urls = former().map(|former| former.peer_urls.clone()).unwrap_or_default();
             return Err(BootstrapError::NameInUse { name: name.clone(), urls }.into());
         }
-        let command =
-            |verb| format!("`holdfastctl member {verb} {name} --peer-urls {}`", self.joiner.peer_urls.join(","));
-        let add = command("add");
+        let urls = self.joiner.peer_urls.join(",");
+        let add = format!("`holdfastctl member add {name} --peer-urls {urls}`");
         if rejection == NOT_PROVEN {
             // `member add` would count a second member of this name, and one that is down.
-            let command = if has_moved { command("update") } else { add };
+            let command =
+                if has_moved { format!("`holdfastctl member update {name} --peer-urls {urls}`") } else { add };
             return Ok(Err(format!(
                 "authentication is on, and the leader does not find {name} at a peer URL that is recorded for it; run \
                  {command}, and check that the leader reaches that URL"

@@ -308,6 +308,7 @@ pub async fn wait_for_bootstrap_quorum(
                 let silent = describe_silent(settings, &failed);
                 let no_answer = if silent.is_empty() { String::new() } else { format!("; no answer from {silent}") };
                 status.set(format!("{decision}{no_answer}"));
+                status.set_cluster(answers.iter().find(|hello| !hello.is_fresh));
                 waiting.log_decision(&decision, &silent, initial_member.incarnation);
             }
             Err(StartRejection::StaleIncarnation) => {

@@ -3,8 +3,11 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
+use holdfast_proto::metadata::{CLUSTER_ID, MEMBERS};
+use holdfast_proto::peer::HelloResponse;
 use parking_lot::RwLock;
 use tonic::Status;
+use tonic::metadata::AsciiMetadataValue;
 
 use crate::api;
 
@@ -12,11 +15,13 @@ use crate::api;
 #[derive(Clone, Debug)]
 pub struct StartupStatus {
     step: Arc<RwLock<String>>,
+    /// The metadata that leads a client to the cluster which this member has found.
+    cluster: Arc<RwLock<Vec<(&'static str, AsciiMetadataValue)>>>,
 }
 
 impl Default for StartupStatus {
     fn default() -> Self {
-        let status = Self { step: Arc::default() };
+        let status = Self { step: Arc::default(), cluster: Arc::default() };
         status.clear();
         status
     }
@@ -32,9 +37,19 @@ impl StartupStatus {
         *self.step.write() = format!("{cause}: {detail}");
     }
 
+    /// For the answer of a peer. An operator may know only this member's address.
+    pub fn set_cluster(&self, found: Option<&HelloResponse>) {
+        let metadata = found.into_iter().flat_map(|hello| {
+            let urls = hello.members.iter().filter_map(|member| member.client_urls.first().map(String::as_str));
+            [(CLUSTER_ID, format!("{:x}", hello.cluster_id)), (MEMBERS, urls.collect::<Vec<_>>().join(","))]
+        });
+        *self.cluster.write() = metadata.filter_map(|(name, value)| Some((name, value.parse().ok()?))).collect();
+    }
+
     /// The member no longer waits.
     pub fn clear(&self) {
         self.set("member is starting; see its log".to_owned());
+        self.set_cluster(None);
     }
 
     pub fn step(&self) -> String {
@@ -43,7 +58,11 @@ impl StartupStatus {
 
     /// etcd's error, so that clients repeat the request on another member.
     pub fn rejection(&self) -> Status {
-        api::starting(&self.step())
+        let mut rejection = api::starting(&self.step());
+        for (name, value) in self.cluster.read().iter() {
+            rejection.metadata_mut().insert(*name, value.clone());
+        }
+        rejection
     }
 
     /// The same with its detail, for probes and for other members.
