@@ -38,4 +38,6 @@ impl Cli {
 }
 
 #[cfg(test)]
+mod advised;
+#[cfg(test)]
 mod tests;

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use clap::CommandFactory;
+use clap::error::ErrorKind;
+use holdfast_proto::remedy::Remedy;
 
 use super::*;
 
@@ -75,4 +77,41 @@ fn every_command_has_a_valid_example() {
 #[test]
 fn clap_definition_is_valid() {
     help::command().debug_assert();
+}
+
+/// Messages name these, and leave their arguments to the operator.
+const NAMED_COMMANDS: [&str; 3] = ["holdfastctl gameday", "holdfastctl migrate start", "holdfastctl restore"];
+
+#[test]
+fn every_advised_command_is_accepted() {
+    let cli = Cli::command();
+    let mut advised = advised::quoted_texts();
+    let alerts = include_str!("../../../../deploy/prometheus/alerts.yaml").lines();
+    let of_alerts = alerts.filter_map(|line| Some(line.trim().strip_prefix("command: ")?.trim_matches('"').to_owned()));
+    let lines = Remedy::ALL.iter().map(|remedy| remedy.action.shell_command()).chain(of_alerts);
+    let lines = lines.filter(|line| line.starts_with("holdfastctl "));
+    advised.extend(lines.flat_map(|line| line.split(" && ").map(|it| ("".into(), it.to_owned())).collect::<Vec<_>>()));
+    advised.retain(|(_, text)| text != "holdfastctl COMMAND --help");
+    let (mut checked, mut wrong) = (0, Vec::new());
+    for (file, text) in advised {
+        let mut words = advised::words_of(&text);
+        let is_whole = text.starts_with("holdfastctl ");
+        // Without the program, a text only names a command and its flags.
+        if words.first().is_some_and(|word| cli.find_subcommand(word).is_some()) {
+            words.insert(0, "holdfastctl".to_owned());
+        } else if !is_whole {
+            continue;
+        }
+        checked += 1;
+        let Err(error) = cli.clone().try_get_matches_from(&words) else { continue };
+        let lacks_arguments = matches!(
+            error.kind(),
+            ErrorKind::MissingRequiredArgument | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+        );
+        let is_placeholder = error.kind() == ErrorKind::ValueValidation && words.iter().any(|it| it == advised::VALUE);
+        if !(is_placeholder || lacks_arguments && (!is_whole || NAMED_COMMANDS.contains(&text.as_str()))) {
+            wrong.push(format!("{}: `{text}`: {}", file.display(), error.kind()));
+        }
+    }
+    assert!(checked > 100 && wrong.is_empty(), "of {checked} commands:\n{}", wrong.join("\n"));
 }

@@ -196,7 +196,7 @@ impl SnapshotFile {
             // Not `Unavailable`, which etcdctl would repeat without end.
             return Err(Status::failed_precondition(format!(
                 "holdfast: snapshot not confirmed by a quorum: {error}; use another member, or if the quorum is lost, \
-                 `holdfastctl snapshot save --without-quorum`"
+                 `holdfastctl snapshot save FILE --without-quorum`"
             )));
         }
         let checkpoint = Arc::new(OpenCheckpoint::create(source.member.store(), NAME_PREFIX).await.or_status()?);

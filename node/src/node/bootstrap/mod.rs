@@ -53,7 +53,7 @@ pub enum BootstrapError {
     #[error(
         "cluster ID mismatch: {url} has {found}, this member {wanted}; all need the same --initial-cluster and \
          --initial-cluster-token, and after a restore the same snapshot and flags; to join a running \
-         cluster, use --join, or `holdfastctl member add`"
+         cluster, use --join, or `holdfastctl member add NAME --peer-urls=...`"
     )]
     ClusterMismatch { url: String, found: ClusterId, wanted: ClusterId },
     #[error("cluster ID mismatch: the listed peers have {first} and {second}; list only the members of one cluster")]

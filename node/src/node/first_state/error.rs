@@ -23,7 +23,7 @@ pub enum FirstStateError {
     OpenPrimary,
     #[error(
         "backup is not from a primary: its cluster {role}, so two clusters could accept writes; restore the primary's \
-         backup, or follow it with `holdfastctl init --follow`; for a primary of its own, add --new-primary"
+         backup, or follow it with `holdfastctl init --follow URL`; for a primary of its own, add --new-primary"
     )]
     NotFromPrimary { role: String },
     #[error(
@@ -35,7 +35,7 @@ pub enum FirstStateError {
     NewestUnreadable(ArchiveError),
     #[error(
         "newest users unknown: no archive has this backup's cluster; give the members its --archive-url, which \
-         `snapshot restore` takes from --config-file, or add --users restored to take those of the backup"
+         `holdfast snapshot restore` takes from --config-file, or add --users restored to take those of the backup"
     )]
     NewestUnknown,
     #[error("no member to restore")]

@@ -38,7 +38,7 @@ pub struct SavedSnapshot {
 pub enum SaveError {
     #[error("not a data directory: {0}")]
     NoData(PathBuf),
-    #[error("data directory locked: {0}; stop the member first, or use `holdfastctl snapshot save`")]
+    #[error("data directory locked: {0}; stop the member first, or use `holdfastctl snapshot save FILE`")]
     InUse(PathBuf),
     #[error("data directory of a witness: {0}; it has no keys, so use that of a data member")]
     Witness(PathBuf),

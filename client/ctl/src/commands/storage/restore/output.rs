@@ -39,7 +39,7 @@ impl RestoredKey<'_> {
             KeyOutcome::LeaseGone => ('!', "lease_gone", "  (not restored: its lease is gone)"),
             KeyOutcome::Conflict => ('!', "conflict", "  (not written: changed since it was compared)"),
             KeyOutcome::TooLarge => {
-                ('!', "too_large", "  (not written: too large for a transaction; use `get --rev` and `put`)")
+                ('!', "too_large", "  (not written: too large for a transaction; use `get KEY --rev N` and `put`)")
             }
         }
     }
