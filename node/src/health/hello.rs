@@ -21,6 +21,9 @@ const RUNNING_TIMEOUT_MS: u64 = 2_000;
 impl Health {
     /// Answers a status request. Also records the incarnation of an initial member.
     pub async fn answer_hello(&self, request: peer::HelloRequest) -> peer::HelloResponse {
+        if request.is_for_status {
+            return self.hello_for_status().await;
+        }
         // Read before the list, because a joining member trusts the list with the highest index.
         let applied_index = self.member.replica().applied().index;
         // A joining member adopts its ID from this list, so it must be final. An initial member is rejected for any
@@ -121,6 +124,11 @@ impl Health {
         }
     }
 
+    async fn hello_for_status(&self) -> peer::HelloResponse {
+        let (reconnect_failures, settings) = (self.reconnect_failures().await, self.member.shared_settings().to_vec());
+        peer::HelloResponse { reconnect_failures, settings, ..self.hello(&self.member.members()) }
+    }
+
     /// For the members of the clusters that this one has replaced, which may still call its addresses.
     fn replacement(&self) -> Option<peer::ClusterReplacement> {
         let replaced_history_ids = state::replaced_history_ids(&*self.member.store().engine().view()).ok()?;
@@ -136,6 +144,14 @@ impl Health {
             return Some(self.hello(&self.member.members()));
         }
         self.member.query_member(id, peer::HelloRequest::default(), deadline).await
+    }
+
+    /// The same, with what only an operator's `status` needs.
+    pub(super) async fn query_for_status(&self, id: MemberId, deadline: Deadline) -> Option<peer::HelloResponse> {
+        if id == self.member.member_id() {
+            return Some(self.hello_for_status().await);
+        }
+        self.member.query_member(id, peer::HelloRequest { is_for_status: true, ..Default::default() }, deadline).await
     }
 
     /// Whether the member answers at its address. One that replaces itself does not: it could not start.

@@ -22,12 +22,12 @@ mod view;
 pub use detectors::space::{
     ENOUGH_BYTES, QUOTA_PERCENT_ENOUGH, SpaceLevel, SpaceStatus, is_above_quota, is_nearly_full,
 };
-pub use detectors::{removal::run as run_removal, run as run_detectors};
+pub use detectors::{idempotency_records::run as run_records_check, removal::run as run_removal, run as run_detectors};
 pub use diagnosis::availability::{Assessment, Availability, ZoneStatus};
 pub use diagnosis::problem::{Problem, Remedy};
 pub use diagnosis::zone_layout::zone_warnings;
 pub use diagnosis::{MemberHealth, Topology, TopologyMember};
-pub use view::{ClusterView, Report, run as run_probes};
+pub use view::{ClusterView, Report, reconnects::run as run_reconnects, run as run_probes};
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -36,7 +36,7 @@ use holdfast_base::rt;
 use holdfast_base::types::Condition;
 use parking_lot::Mutex;
 
-use self::detectors::{apply_lag, leader_loss, overload, read_stall, replaying, space};
+use self::detectors::{apply_lag, idempotency_records, leader_loss, overload, read_stall, replaying, space};
 use crate::member::Member;
 
 /// Entries that the target may lack. It must receive them within an election timeout.
@@ -65,7 +65,9 @@ pub struct Health {
     reported_state: Mutex<(&'static str, rt::Instant)>,
     /// See [`Health::set_file_error`].
     file_error: Mutex<Option<String>>,
+    records_level: Mutex<idempotency_records::RecordsLevel>,
     view: ClusterView,
+    reconnects: view::reconnects::Reconnects,
     upstreams: upstreams::Upstreams,
 }
 
@@ -89,6 +91,8 @@ impl Health {
             reported_state: Mutex::new(("", rt::now())),
             file_error: Mutex::default(),
             view: ClusterView::new(member.timing().answer_timeout()),
+            reconnects: view::reconnects::Reconnects::default(),
+            records_level: Mutex::default(),
             upstreams: upstreams::Upstreams::new(),
             member,
         };

@@ -30,6 +30,7 @@ use holdfast_base::env::{Disk, DiskLock, Halt};
 use holdfast_base::metrics::{Metrics, StateMetrics};
 use holdfast_base::rt;
 use holdfast_base::types::{Limits, MemberId};
+use holdfast_proto::peer::SharedSetting;
 use holdfast_store::auth::AuthCache;
 use holdfast_store::state::KeyCounts;
 use holdfast_store::storage::Store;
@@ -148,6 +149,10 @@ impl Member {
 
     pub fn timing(&self) -> &Timing {
         &self.settings.timing
+    }
+
+    pub fn shared_settings(&self) -> &[SharedSetting] {
+        &self.settings.shared
     }
 
     pub fn placement(&self) -> &Placement {

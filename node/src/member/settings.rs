@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use holdfast_base::types::Limits;
+use holdfast_proto::peer::SharedSetting;
 
 use crate::raft::Timing;
 
@@ -66,4 +67,6 @@ pub struct MemberSettings {
     pub placement: Placement,
     pub limits: Limits,
     pub timing: Timing,
+    /// Those that `status` compares between members.
+    pub shared: Vec<SharedSetting>,
 }

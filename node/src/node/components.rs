@@ -56,6 +56,7 @@ fn start_health_and_requests(components: &Components) {
     let (halt, replica, sender) = (member.halt(), member.replica(), health.clone());
     halt.supervise("detectors", health::run_detectors(health.clone()));
     halt.supervise("probes", health::run_probes(health.clone()));
+    halt.supervise("reconnect-check", health::run_reconnects(health.clone()));
     halt.supervise_job("removal-monitor", health::run_removal(health.clone()));
     halt.supervise("quorum-check", replica.clone().run_quorum_check(member.timing().election()));
     halt.supervise("log-retention", replica.clone().run_log_retention(move || sender.sender_problem()));
@@ -63,6 +64,7 @@ fn start_health_and_requests(components: &Components) {
     halt.supervise_job("read-ahead", replay::read_ahead_for_replay(member.clone(), health.clone()));
     halt.supervise_job("key-count", replay::count_initial_keys(member.clone(), health.clone()));
     if !member.is_witness() {
+        halt.supervise("records-check", health::run_records_check(health.clone()));
         halt.supervise("lease-expiry", leases.clone().run());
     }
 }

@@ -411,6 +411,7 @@ async fn build(
         placement: settings.placement.clone(),
         limits: settings.limits.clone(),
         timing: settings.timing.clone(),
+        shared: settings.shared(),
     };
     let (disk, record) = ((Arc::clone(&io.disk), locks), Arc::clone(&resolved.bootstrap_record));
     let member = Arc::new(Member::new(member_settings, replica, applier, disk, record, metrics.clone()));

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-pub(crate) use holdfast_proto::text::parse_duration;
-
 /// In nanoseconds.
 const SECOND: u128 = 1_000_000_000;
 /// The letter after a backslash, and its byte.

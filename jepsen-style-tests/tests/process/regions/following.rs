@@ -30,6 +30,8 @@ async fn secondary_follows_and_names_its_primary() {
     let revision = east.keys("after").await[0].mod_revision;
     let status = west.wait_for("comparison", |it| it.comparison.is_some_and(|it| it.revision == revision)).await;
     assert!(status.comparison.unwrap().is_equal);
+    east.wait_ctl("replication status", 0, &format!("), at revision {revision}; lag ")).await;
+    east.wait_ctl("status", 10, "Secondary: west (").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -61,6 +63,8 @@ async fn secondary_reports_a_store_that_is_away_and_catches_up() {
     let east = Region::primary(Store::directory(), 1).await;
     let west = Region::secondary("west", 1, &east).await;
     east.hide_archive();
+    expect(&east.ctl("backup status"), 11, &["Restorable:  NO", "directory not found"]);
+    east.wait_ctl("status", 10, "archive unreadable").await;
     east.put("key", "value").await;
     west.wait_metric("holdfast_replication_stalled", 1.0).await;
     west.wait_ctl("status", 10, "docs/runbooks/secondary-lag.md").await;
@@ -68,6 +72,7 @@ async fn secondary_reports_a_store_that_is_away_and_catches_up() {
     east.return_archive();
     west.wait_equal(&east).await;
     west.wait_metric("holdfast_replication_stalled", 0.0).await;
+    archived(&east.cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -90,6 +95,7 @@ async fn secondary_reports_a_gap_and_takes_a_new_base() {
 
     west.spawn();
     west.wait_for("report of the gap", |status| status.problem.contains("gap")).await;
+    east.wait_ctl("replication status", 10, "secondary stalled: west").await;
     expect(&east.ctl("backup now"), 0, &[]);
     east.put("later", "third").await;
     west.wait_equal(&east).await;

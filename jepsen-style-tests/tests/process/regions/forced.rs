@@ -53,6 +53,17 @@ async fn forced_promotion_supersedes_the_old_primary_and_lists_lost_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn superseded_primary_uploads_its_last_writes_although_uploads_were_switched_off() {
+    let (east, west) = pair(1).await;
+    expect(&east.ctl("switch off archive-uploads --reason test"), 0, &[]);
+    east.put("unlucky", "value").await;
+    expect(&west.ctl(FORCE), 0, &[]);
+    let lost = west.lost_writes("").await;
+    assert!(lost.iter().any(|write| write["key"] == "unlucky"), "{lost:?}");
+    assert!(!east.ctl("backup status").combined_output().contains("switch on"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn primary_that_lives_on_stops_at_the_mark_and_fails_back() {
     let (mut east, west) = pair(1).await;
     let north = Region::secondary("north", 1, &east).await;
@@ -187,10 +198,22 @@ async fn later_of_two_forced_promotions_counts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn secondary_reports_that_its_primary_was_restored() {
-    let (mut east, west) = pair(1).await;
+    let (mut east, mut west) = pair(1).await;
     east.wipe();
     expect(&east.ctl(&format!("init --timeout=60s --restore-from {} --to latest", east.store.location.url)), 0, &[]);
     archived(&east.cluster).await;
     west.wait_ctl("replication status", 10, "the primary was replaced by east").await;
     expect(&west.ctl("replication promote --force"), 1, &["replaced by the restored cluster east", "--new-primary"]);
+
+    let output = east.wait_ctl("status", 10, "secondary stalled: west").await;
+    west.kill();
+    let advised = output.split('`').find_map(|text| text.strip_prefix("holdfastctl ")).unwrap();
+    for _ in 0..2 {
+        expect(&east.ctl(advised), 0, &["forgotten"]);
+    }
+    east.kill();
+    east.spawn();
+    east.wait_role(Role::Primary).await;
+    expect(&east.ctl("replication forget west"), 0, &[]);
+    assert_eq!(east.wait_role(Role::Primary).await.secondaries, []);
 }

@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
-use holdfast_jepsen::testbed::process::{Load, ProcessCluster, ProcessClusterSpec};
+use holdfast_jepsen::testbed::process::{Load, ProcessCluster, ProcessClusterSpec, expect_status};
 
 use super::authority::{Authority, Pair, replace_file};
 use super::fixture::{TlsFixture, add_flag, hosts, metric, put_as, start, wait_for_log_times};
+use crate::archive::fixture::{ctl, expect};
 
 const REPLACED: &str = "certificates reloaded";
 const PORTS: usize = 2;
@@ -79,7 +80,8 @@ async fn authorities_and_certificates_change_under_load() {
     load.wait_writes(50).await;
 
     // First both authorities are trusted, then all certificates are replaced, then only the new authority is trusted.
-    replace_file(&test.bundle, &(test.fixture.authority.pem() + &successor.pem()));
+    // With a byte order mark, and no line break between the two.
+    replace_file(&test.bundle, &format!("\u{feff}{}{}", test.fixture.authority.pem().trim(), successor.pem()));
     test.wait_replaced().await;
     load.wait_writes(50).await;
     for (node, own) in test.nodes.iter().enumerate() {
@@ -108,6 +110,36 @@ async fn authorities_and_certificates_change_under_load() {
     test.cluster.wait_leader(Some(leader)).await;
     test.cluster.restart(leader).await;
     test.cluster.wait_equal_hashes().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unfinished_change_of_the_authority_keeps_members_from_being_stopped() {
+    let fixture = TlsFixture::new();
+    let (successor, bundle) = (Authority::new(fixture.folder.path(), "successor"), fixture.path("bundle.pem"));
+    replace_file(&bundle, &(fixture.authority.pem() + &successor.pem()));
+    let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3).https_for_peers());
+    let mut files = Vec::new();
+    for (node, authority) in [&successor, &fixture.authority, &fixture.authority].into_iter().enumerate() {
+        let Pair { certificate, key, .. } = authority.issue("node", &hosts(&cluster, node));
+        add_flag(&mut cluster, node, "peer-cert-file", &certificate);
+        add_flag(&mut cluster, node, "peer-key-file", &key);
+        add_flag(&mut cluster, node, "peer-trusted-ca-file", &bundle);
+        files.push(CertificateFiles { certificate, key });
+    }
+    start(&mut cluster).await;
+    let flags = [format!("--endpoints={}", cluster.endpoint(0))];
+    expect_status(&flags, 0, &["Problems:  0"]).await;
+
+    replace_file(&bundle, &successor.pem());
+    let texts = ["Writes:    yes", "Problems:  3", "new peer connections fail: from n1 to n", "UnknownIssuer"];
+    expect_status(&flags, 10, &texts).await;
+    for goal in ["--ready", "--ready=n1", "--ok-to-stop=n1", "--ok-to-stop=n2"] {
+        expect(&ctl(&cluster, &format!("wait {goal} --timeout=0")), 11, &["new connections fail from n2 to n"]);
+    }
+
+    (1..3).for_each(|node| files[node].hold(&successor.issue("node", &hosts(&cluster, node))));
+    expect_status(&flags, 0, &["Problems:  0"]).await;
+    expect(&ctl(&cluster, "wait --ok-to-stop=n1 --timeout=30s"), 0, &[]);
 }
 
 /// The first certificates may be the reason why the others are not reached.

@@ -8,17 +8,18 @@ use holdfast_base::metrics::RpcKind::Unary;
 use holdfast_base::metrics::TlsMetrics;
 use holdfast_base::rt;
 use holdfast_base::tls::PeerPortAccess;
+use holdfast_proto::log::Policy;
 use holdfast_proto::pod::adapt_to_pods;
 use holdfast_proto::utc_text;
 use holdfast_proto::v1::topology_member::Role;
 use holdfast_proto::v1::topology_server::Topology as TopologyApi;
 use holdfast_proto::v1::{
-    Availability, DescribeRequest, DescribeResponse, HistoryStart, MemberSpace, Problem, ReplicationStatus,
-    TopologyMember, TopologyRequest, TopologyResponse, ZoneQuorum,
+    Availability, DescribeRequest, DescribeResponse, HistoryStart, MemberSpace, Problem, ReplicationStatus, Switch,
+    SwitchedOff, TopologyMember, TopologyRequest, TopologyResponse, ZoneQuorum,
 };
 use holdfast_store::auth::Caller;
-use holdfast_store::mvcc;
 use holdfast_store::storage::View;
+use holdfast_store::{mvcc, policy};
 use tonic::{Request, Response, Status};
 
 use super::inspect::history_start;
@@ -93,6 +94,10 @@ impl TopologyService {
         expiring.map(problem).collect()
     }
 
+    fn security_problems(&self) -> impl Iterator<Item = health::Problem> {
+        self.peer_port_problem().into_iter().chain(self.token_problem())
+    }
+
     /// Until an upgrade is finished, members of an earlier version may call, and they send no proof.
     fn peer_port_problem(&self) -> Option<health::Problem> {
         let member = self.context.member();
@@ -148,7 +153,8 @@ impl TopologyService {
         let (assessment, mut local) = (found.assessment, self.certificate_problems());
         local.extend(self.archiver.iter().flat_map(Archiver::problems));
         local.extend(self.replicator.problems().into_iter().chain(context.migrator().problem()));
-        local.extend(self.peer_port_problem().into_iter().chain(self.token_problem()));
+        // They show where to attack.
+        local.extend(self.security_problems().filter(|_| context.is_monitor(&call.caller)));
         let mut shared: Vec<_> = assessment.outage().into_iter().chain(found.warnings.clone()).collect();
         self.name_largest_prefixes(&mut shared, &call.caller);
         // The peers of a member that a game day has cut off do not know the reason.
@@ -157,7 +163,10 @@ impl TopologyService {
         let alarms: BTreeSet<_> =
             context.member().alarms().iter().flatten().map(|alarm| alarm.alarm().as_str_name()).collect();
         let replication = context.member().replication();
-        let has_role = replication.epoch.is_some() || replication.following.is_some();
+        let has_role =
+            replication.epoch.is_some() || replication.following.is_some() || !self.replicator.secondaries().is_empty();
+        let policy = context.member().policy().filter(|_| replication.is_primary());
+        let switched_off = policy.as_deref().map_or(SwitchedOff::Nothing, switched_off_by);
         let topology = TopologyResponse {
             header: Some(context.member().header()?),
             members: found.members.into_iter().map(member_to_wire).collect(),
@@ -166,7 +175,10 @@ impl TopologyService {
             problems: Vec::new(),
             spare_voters: to_u32(assessment.spare_voters),
             availability: availability_to_wire(assessment.availability) as i32,
-            summary: assessment.summary_for(context.member().check_writable().is_ok()),
+            summary: match switched_off {
+                SwitchedOff::AllWrites | SwitchedOff::AllWritesAndReads => assessment.summary_of_switched_off(),
+                _ => assessment.summary_for(context.member().check_writable().is_ok()),
+            },
             voters: to_u32(assessment.voters),
             voters_up: to_u32(assessment.voters_up),
             quorum: to_u32(assessment.quorum),
@@ -176,7 +188,7 @@ impl TopologyService {
             is_migration_stalled: context.migrator().is_stalled(),
             history_without_archive: self.history_without_archive(&call).await,
             user: call.caller.name().to_owned(),
-            switched_off: 0,
+            switched_off: switched_off.into(),
             has_read_quorum: found.has_read_quorum,
             alarms: alarms.into_iter().map(str::to_owned).collect(),
             preferred_leader_zones: context.member().placement().leader_zones.clone(),
@@ -184,6 +196,19 @@ impl TopologyService {
             zones: assessment.zones.into_iter().map(zone_to_wire).collect(),
         };
         Ok(TopologyResponse { problems: adapt_to_pods(problems.collect(), &topology), ..topology })
+    }
+}
+
+fn switched_off_by(policy: &Policy) -> SwitchedOff {
+    let is_of_tenant = |switch: &Switch| switch.tenant.is_some();
+    if policy::moved_prefixes(policy).any(|(_, prefix)| prefix.is_empty()) {
+        SwitchedOff::AllWritesAndReads
+    } else if policy::fences(policy).any(|(_, prefix)| prefix.is_empty()) {
+        SwitchedOff::AllWrites
+    } else if policy.switches_off.iter().any(is_of_tenant) {
+        SwitchedOff::SomeWrites
+    } else {
+        SwitchedOff::Nothing
     }
 }
 
@@ -249,7 +274,7 @@ fn member_to_wire(found: health::TopologyMember) -> TopologyMember {
         lag_entries: found.lag_entries,
         is_replaying: found.is_replaying,
         memory: found.memory,
-        cannot_reconnect_to: Vec::new(),
+        cannot_reconnect_to: found.cannot_reconnect_to,
         space: found.space.map(|SpaceStatus { state_bytes, quota_bytes, free_bytes, .. }| MemberSpace {
             state_bytes,
             quota_bytes,
@@ -294,6 +319,7 @@ mod tests {
                 is_replaying: false,
                 memory: None,
                 catch_up: None,
+                cannot_reconnect_to: Vec::new(),
             })
         };
         assert_eq!(

@@ -230,9 +230,10 @@ impl Peer for PeerService {
 
     async fn hello(&self, request: Request<peer::HelloRequest>) -> Result<Response<peer::HelloResponse>, Status> {
         let (_, extensions, mut hello_request) = request.into_parts();
-        // A permission to pause has an effect, and its envelope can halt this member.
+        // A permission to pause has an effect, and its envelope can halt this member. Settings are not public.
         if extensions.get::<PeerCaller>().is_none() {
             hello_request.may_pause = None;
+            hello_request.is_for_status = false;
         }
         // The member list of a joining member lacks even itself.
         let replica = self.member.replica();

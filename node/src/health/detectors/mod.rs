@@ -3,6 +3,7 @@
 //! They count ticks instead of reading the clock, so that a process that was paused does not wake up as impaired.
 
 pub(super) mod apply_lag;
+pub(super) mod idempotency_records;
 mod joining;
 pub(super) mod leader_loss;
 pub(super) mod overload;

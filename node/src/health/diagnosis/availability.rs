@@ -285,6 +285,15 @@ impl Assessment {
         self.summary_for(true)
     }
 
+    /// The same while a switch rejects all writes.
+    pub fn summary_of_switched_off(&self) -> String {
+        let Self { availability, voters, voters_up, .. } = self;
+        if *availability != Availability::Available {
+            return self.summary();
+        }
+        format!("READ ONLY: {voters_up} of {voters} voters up; a switch blocks writes (`holdfastctl switch list`)")
+    }
+
     /// The same for any cluster. A secondary takes no writes of clients.
     pub fn summary_for(&self, is_primary: bool) -> String {
         let writes = if is_primary { "writes" } else { "commits" };
@@ -380,6 +389,7 @@ mod tests {
                 is_replaying: false,
                 memory: None,
                 catch_up: None,
+                cannot_reconnect_to: Vec::new(),
                 health_age: None,
                 space: None,
             }

@@ -3,6 +3,7 @@
 //! ```text
 //!   availability.rs                                  whether writes work, now and without any one zone
 //!   catch_up.rs                                      what a member lacks before it acknowledges entries
+//!   disagreements.rs                                 certificates and settings that do not match between members
 //!   problem.rs                                       a problem with its first command and its runbook
 //!   machine_problems.rs, quota.rs, zone_layout.rs    warnings
 //! ```
@@ -11,6 +12,7 @@
 
 pub(super) mod availability;
 mod catch_up;
+mod disagreements;
 mod machine_problems;
 pub(super) mod problem;
 mod quota;
@@ -65,6 +67,7 @@ pub struct TopologyMember {
     pub is_apply_stalled: bool,
     pub is_replaying: bool,
     pub catch_up: Option<CatchUp>,
+    pub cannot_reconnect_to: Vec<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -84,39 +87,17 @@ impl Health {
     {
         let members = self.member.members();
         let deadline = deadline.min(Deadline::after(ANSWER_TIMEOUT));
-        let answers = join_all(members.members.iter().map(|view| self.query_status(view.id, deadline))).await;
-        let leader = self.member.replica().live_leader().or_else(|| leader_of(&answers));
-        let of_leader = answers.iter().flatten().find(|hello| Some(MemberId(hello.member_id)) == leader).cloned();
-        let leader_last =
-            of_leader.as_ref().map_or_else(|| self.member.status().last_log_index, |hello| hello.last_index);
+        let answers = join_all(members.members.iter().map(|view| self.query_for_status(view.id, deadline))).await;
         let (broken_links, faults) = (link_warnings(&members, &answers), fault_warnings(&members, &answers));
         let overload = overload_warning(&members, &answers);
-        let of_machines = self.machine_problems(&members, &answers);
+        let mut of_machines = self.machine_problems(&members, &answers);
+        of_machines.extend(disagreements::reconnect_problems(&members, &answers));
+        of_machines.extend(disagreements::setting_problems(&members, &answers));
         let last_index_of = |id: MemberId| Some(self.member.peers().acknowledged().of(id.0)?.last?.index);
         let purged = witness_log_warnings(&members, &answers, last_index_of);
         let damage: Vec<_> =
             answers.iter().map(|it| it.as_ref().map(|it| it.damage.clone()).unwrap_or_default()).collect();
-        let rows = members.members.iter().zip(answers).map(|(view, answer)| {
-            let applied_index = answer.as_ref().map_or(0, |hello| hello.applied_index);
-            TopologyMember {
-                entry: view.clone(),
-                is_leader: Some(view.id) == leader,
-                version: answer.as_ref().map_or_else(String::new, |hello| hello.version.clone()),
-                space: answer.as_ref().and_then(|hello| hello.space.clone()).map(SpaceStatus::from_wire),
-                memory: answer.as_ref().and_then(|hello| hello.memory.clone()),
-                lag_entries: answer.as_ref().map_or(0, |_| leader_last.saturating_sub(applied_index)),
-                is_apply_stalled: answer.as_ref().is_some_and(|hello| hello.is_apply_stalled),
-                is_replaying: answer.as_ref().is_some_and(|hello| hello.is_replaying),
-                catch_up: answer.as_ref().zip(of_leader.as_ref()).and_then(|(own, leader)| CatchUp::of(own, leader)),
-                health_age: match &answer {
-                    Some(hello) => Some(Duration::from_millis(hello.state_age_ms)),
-                    None => self.member.peers().failing_for(view.id),
-                },
-                health: self.health_of(view.id, answer),
-                applied_index,
-            }
-        });
-        let rows: Vec<_> = rows.collect();
+        let rows = self.rows(&members, &answers);
         let mut assessment =
             availability::assess(&rows, &self.member.replica().voter_sets(), self.write_rejecting_alarm());
         assessment.quota_excess = self.quota_excess();
@@ -137,6 +118,7 @@ impl Health {
         warnings.extend(self.role_warnings(&members, &rows));
         warnings.extend(purged.into_iter().chain(broken_links).chain(of_machines));
         warnings.extend(self.member.policy().as_deref().and_then(switch_warning));
+        warnings.extend(self.records_problem());
         let may_have_leader =
             matches!(assessment.availability, Availability::CatchingUp | Availability::NoSpace | Availability::Stalled)
                 || !assessment.stranded.is_empty();
@@ -145,6 +127,37 @@ impl Health {
             false => None,
         };
         Topology { members: rows, assessment, warnings, has_read_quorum }
+    }
+
+    /// `answers` has one for each member.
+    fn rows(&self, members: &MemberList, answers: &[Option<peer::HelloResponse>]) -> Vec<TopologyMember> {
+        let leader = self.member.replica().live_leader().or_else(|| leader_of(answers));
+        let of_leader = answers.iter().flatten().find(|hello| Some(MemberId(hello.member_id)) == leader);
+        let leader_last = of_leader.map_or_else(|| self.member.status().last_log_index, |hello| hello.last_index);
+        let rows = members.members.iter().zip(answers).map(|(view, answer)| {
+            let answer = answer.as_ref();
+            let applied_index = answer.map_or(0, |hello| hello.applied_index);
+            TopologyMember {
+                entry: view.clone(),
+                is_leader: Some(view.id) == leader,
+                version: answer.map_or_else(String::new, |hello| hello.version.clone()),
+                space: answer.and_then(|hello| hello.space.clone()).map(SpaceStatus::from_wire),
+                memory: answer.and_then(|hello| hello.memory.clone()),
+                lag_entries: answer.map_or(0, |_| leader_last.saturating_sub(applied_index)),
+                is_apply_stalled: answer.is_some_and(|hello| hello.is_apply_stalled),
+                is_replaying: answer.is_some_and(|hello| hello.is_replaying),
+                catch_up: answer.zip(of_leader).and_then(|(own, leader)| CatchUp::of(own, leader)),
+                health_age: match answer {
+                    Some(hello) => Some(Duration::from_millis(hello.state_age_ms)),
+                    None => self.member.peers().failing_for(view.id),
+                },
+                health: self.health_of(view.id, answer),
+                cannot_reconnect_to: answer
+                    .map_or_else(Vec::new, |own| disagreements::cannot_reconnect_to(own, answers)),
+                applied_index,
+            }
+        });
+        rows.collect()
     }
 
     /// What standbys and witnesses do about the voters that are down.
@@ -184,11 +197,11 @@ impl Health {
         self.member.has_space_alarm().then(|| AlarmType::Nospace.as_str_name())
     }
 
-    fn health_of(&self, id: MemberId, answer: Option<peer::HelloResponse>) -> MemberHealth {
+    fn health_of(&self, id: MemberId, answer: Option<&peer::HelloResponse>) -> MemberHealth {
         if self.member.peers().acknowledged().stale_disk(id).is_some() {
             return MemberHealth::Reported(STALE_DISK.to_owned());
         }
-        answer.map_or(MemberHealth::Unreachable, |hello| MemberHealth::Reported(hello.state))
+        answer.map_or(MemberHealth::Unreachable, |hello| MemberHealth::Reported(hello.state.clone()))
     }
 }
 
@@ -463,6 +476,7 @@ mod tests {
             is_replaying: false,
             memory: None,
             catch_up: None,
+            cannot_reconnect_to: Vec::new(),
         }
     }
 

@@ -4,6 +4,7 @@
 //! Direct queries remain for a bootstrap, a removal, an operator's `status`, and the moment before a transfer.
 
 mod probes;
+pub(super) mod reconnects;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! The settings of a node, resolved from the command line, the environment and the configuration file.
 
 mod security;
+mod shared;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -39,7 +39,21 @@ pub(crate) fn obstacles(topology: &TopologyResponse) -> Vec<String> {
         let name = name_or_id(&member.name, member.id);
         format!("member {name} is {}", if member.health == "ok" { "behind" } else { &member.health })
     });
-    outage.into_iter().chain(unhealthy).collect()
+    outage.into_iter().chain(unhealthy).chain(failed_reconnects(topology, |_, _| true)).collect()
+}
+
+/// The connections between members that a restart would end for good, if `counts` selects their two ends.
+pub(crate) fn failed_reconnects(
+    topology: &TopologyResponse,
+    counts: impl Fn(&TopologyMember, &TopologyMember) -> bool,
+) -> Vec<String> {
+    let name = |member: &TopologyMember| name_or_id(&member.name, member.id);
+    let of_member = |from: &TopologyMember| {
+        let failed = topology.members.iter().filter(|to| from.cannot_reconnect_to.contains(&to.id) && counts(from, to));
+        let names: Vec<_> = failed.map(name).collect();
+        (!names.is_empty()).then(|| format!("new connections fail from {} to {}", name(from), names.join(", ")))
+    };
+    topology.members.iter().filter_map(of_member).collect()
 }
 
 /// A voter that is away for `time`, the value of `flag`, must return well before a standby takes its place.

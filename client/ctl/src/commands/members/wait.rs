@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args};
 use holdfast_client::proto::etcdserverpb::AlarmType;
+use holdfast_client::proto::text::parse_duration;
 use holdfast_client::proto::v1::topology_member::Role;
 use holdfast_client::proto::v1::{Availability, MemberRole, TopologyMember, TopologyResponse};
 use holdfast_client::{Client, Diagnosis};
 
-use super::canary::{is_caught_up, is_healthy, obstacles};
+use super::canary::{failed_reconnects, is_caught_up, is_healthy, obstacles};
 use crate::failure::{Failure, warn};
-use crate::output::{Format, go, is_reachable, line, name_or_id};
+use crate::output::{Format, is_reachable, line, name_or_id};
 use crate::session::Session;
 use crate::session::names::members_named;
 
@@ -32,12 +33,8 @@ pub(crate) struct WaitArgs {
     #[arg(long, value_name = "MEMBER", group = "condition")]
     ok_to_stop: Option<String>,
     /// Give up after this long, with exit code 11, or 2 if no member answers; 0 checks once
-    #[arg(long, default_value = "5m", value_parser = parse_timeout)]
+    #[arg(long, default_value = "5m", value_parser = parse_duration)]
     timeout: Duration,
-}
-
-fn parse_timeout(text: &str) -> Result<Duration, String> {
-    if matches!(text, "0" | "0s") { Ok(Duration::ZERO) } else { go::parse_duration(text) }
 }
 
 /// What to wait for. A member is given by name or ID.
@@ -58,10 +55,22 @@ impl Goal<'_> {
             }
             _ if !has_working_leader(topology) => Ok(vec![topology.summary.clone()]),
             Self::Ready(name) => Ok(match members_named(name, topology) {
-                Ok(members) => members.into_iter().filter_map(unready).collect(),
+                Ok(members) => {
+                    let failed =
+                        failed_reconnects(topology, |from, to| is_among(from, &members) || is_among(to, &members));
+                    members.into_iter().filter_map(unready).chain(failed).collect()
+                }
                 Err(_not_yet) => vec![format!("{name} is not a member yet")],
             }),
-            Self::OkToStop(name) => Ok(Vec::from_iter(risk_of_stop(&members_named(name, topology)?, topology))),
+            Self::OkToStop(name) => {
+                let stopped = members_named(name, topology)?;
+                // It must be able to return, and the quorum must not depend on connections that cannot be renewed.
+                let mut reasons = failed_reconnects(topology, |from, to| {
+                    is_among(from, &stopped) || is_among(to, &stopped) || (has_vote(from) && has_vote(to))
+                });
+                reasons.extend(risk_of_stop(&stopped, topology));
+                Ok(reasons)
+            }
         }
     }
 
@@ -81,6 +90,10 @@ fn has_working_leader(topology: &TopologyResponse) -> bool {
         Availability::ReadOnly => topology.alarms == [AlarmType::Nospace.as_str_name()],
         Availability::Unknown | Availability::NoLeader | Availability::NoQuorum => false,
     }
+}
+
+fn is_among(member: &TopologyMember, members: &[&TopologyMember]) -> bool {
+    members.iter().any(|it| it.id == member.id)
 }
 
 fn has_vote(member: &TopologyMember) -> bool {
@@ -106,8 +119,7 @@ fn risk_of_stop(stopped: &[&TopologyMember], topology: &TopologyResponse) -> Opt
     if !running().any(|member| has_vote(member) || member.role() == Role::Joining) {
         return None;
     }
-    let is_other = |member: &&TopologyMember| stopped.iter().all(|it| it.id != member.id);
-    let others: Vec<_> = topology.members.iter().filter(is_other).filter(|member| has_vote(member)).collect();
+    let others: Vec<_> = topology.members.iter().filter(|it| !is_among(it, stopped) && has_vote(it)).collect();
     // A joining member counts, because it may get its vote before it stops.
     let voters = others.len() + 1;
     let (ready, needed): (Vec<_>, _) = (others.iter().filter(|it| unready(it).is_none()).collect(), voters / 2 + 1);
@@ -197,6 +209,7 @@ mod tests {
                     "learner" => member.set_role(Role::Learner),
                     "joining" => member.set_role(Role::Joining),
                     "behind" => member.lag_entries = 5000,
+                    "rejects-n2" => member.cannot_reconnect_to = vec![2],
                     "unpublished" => member.client_urls.clear(),
                     "witness" => {
                         member.set_member_role(MemberRole::Witness);
@@ -227,6 +240,9 @@ mod tests {
             ("n1 n2 n3:behind", "1 of 3 voters would be left, 2 needed: member n3 is behind"),
             ("n1 n2 n3:log-corrupt", "1 of 3 voters would be left, 2 needed: member n3 is log-corrupt"),
             ("n1 n2 n3:low-space", ""),
+            ("n1:rejects-n2 n2 n3", "new connections fail from n1 to n2"),
+            ("n1 n2 n3:rejects-n2", "new connections fail from n3 to n2"),
+            ("n1 n2 n3 n4:learner:rejects-n2", ""),
             ("n1 n2 n3 n4:learner:unreachable", ""),
             ("n1 n2 n3 n4 n5:unreachable", ""),
             ("n1 n2 n3 n4:unreachable", "2 of 4 voters would be left, 3 needed: member n4 is unreachable"),
@@ -255,6 +271,7 @@ mod tests {
             ("n1", "", ""),
             ("n1:witness n2 n3:learner", "", ""),
             ("n1 n2 n3:unreachable", "", "member n3 is unreachable"),
+            ("n1 n2 n3:rejects-n2", "", "new connections fail from n3 to n2"),
             ("n1:behind n2", "member n1 is behind", "member n1 is behind"),
             ("n1:joining n2", "member n1 is joining", "member n1 is joining"),
             ("n1:unpublished n2", "member n1 is joining", "member n1 is joining"),

@@ -288,6 +288,9 @@ async fn unsigned_tokens_are_reported_and_end_when_the_feature_level_is_raised()
     get(&cluster, 0, "key", Some(&unsigned)).await.expect("root may");
     let status = crate::operator::ctl(&cluster, &[&format!("--user=root:{ROOTS_PASSWORD}"), "status"], 10).await;
     assert!(status.contains("tokens can be forged"), "{status}");
+    crate::operator::ctl(&cluster, &[&format!("--user=root:{ROOTS_PASSWORD}"), "user", "add", "ann:secret"], 0).await;
+    let status = crate::operator::ctl(&cluster, &["--user=ann:secret", "status"], 10).await;
+    assert!(!status.contains("forged") && !status.contains("peer port open"), "{status}");
 
     crate::operator::ctl(&cluster, &[&format!("--user=root:{ROOTS_PASSWORD}"), "upgrade", "finish"], 0).await;
     until(WAIT_TIMEOUT, "rejection of the token", || async {

@@ -3,12 +3,14 @@
 
 use std::time::Duration;
 
-use holdfast_client::{Client, JoinAs, Login, Options};
+use holdfast_client::{Client, Get, JoinAs, Login, Options, Put};
 use holdfast_jepsen::testbed::process::{
     End, ProcessCluster, ProcessClusterSpec, Rule, WAIT_TIMEOUT, expect_first_alert, expect_status, holdfastctl_bin,
     run, until,
 };
 use rand::Rng;
+
+use crate::archive::fixture::{ctl, expect};
 
 pub fn endpoints(cluster: &ProcessCluster, nodes: &[usize]) -> Vec<String> {
     let urls: Vec<String> = nodes.iter().map(|node| cluster.endpoint(*node)).collect();
@@ -201,4 +203,41 @@ async fn quotas_and_missing_zones_are_problems_before_writes_stop() {
         cluster.spawn(follower);
         expect_status(&all, 10, &["Writes:    yes", &format!("{problem}{}", follower + 1), "nospace-alarm.md"]).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn switches_and_differing_settings_are_not_green() {
+    let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3));
+    let flags = [
+        (0, "--quota-backend-bytes=1073741824"),
+        (1, "--auto-compaction-retention=2h"),
+        (2, "--auto-compaction-retention=120m"),
+        (2, "--max-txn-ops=500"),
+    ];
+    flags.into_iter().for_each(|(node, flag)| cluster.add_flag(node, flag));
+    (0..3).for_each(|node| cluster.spawn(node));
+    cluster.wait_formed().await;
+    let all = endpoints(&cluster, &[0, 1, 2]);
+    let differing = ["--quota-backend-bytes is 1", "is 2h on n2, n3; not set on n1", "is 128 on n1, n2; 500 on n3"];
+    expect_status(&all, 10, &[&differing[..], &["Writes:    yes\n", "Problems:  3"]].concat()).await;
+
+    expect(&ctl(&cluster, "switch off prefix-writes --prefix a/ --reason test"), 0, &[]);
+    expect_status(&all, 10, &["Writes:    yes, except"]).await;
+    expect(&ctl(&cluster, "switch off prefix-writes --all --reason test"), 0, &[]);
+    expect_status(&all, 11, &["Writes:    NO, they are switched off", "Reads:     yes"]).await;
+    expect(&ctl(&cluster, "topology"), 11, &["READ ONLY"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_responses_to_keyed_writes_are_a_problem_and_stop_no_write() {
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
+    let client = cluster.client().with_timeout(WAIT_TIMEOUT);
+    client.put("large", vec![0; 60_000]).await.expect("a put");
+    for round in 0..50 {
+        let keyed = (0..50).map(|key| client.with_idempotency_key(format!("{round}-{key}"), Duration::from_secs(900)));
+        let writes = keyed.map(async |keyed| keyed.txn().then(Get::new("large")).then(Put::new("small", "")).await);
+        futures::future::try_join_all(writes).await.expect("space for the records");
+    }
+    expect_status(&endpoints(&cluster, &[0]), 10, &["idempotency records nearly full"]).await;
+    expect(&ctl(&cluster, "events"), 0, &["idempotency records nearly full"]);
 }

@@ -59,6 +59,7 @@ fn outcome(diagnosis: &Diagnosis) -> Result<(), Failure> {
     let is_following = topology.replication.as_ref().is_some_and(ReplicationStatus::is_following);
     match topology.availability() {
         Availability::ReadOnly | Availability::NoLeader | Availability::NoQuorum => Err(Failure::unavailable()),
+        _ if topology.are_writes_switched_off() => Err(Failure::unavailable()),
         _ if !topology.is_from_primary() && !is_following => Err(Failure::unavailable()),
         // During the copy, that is expected.
         _ if topology.is_blocked_by_migration() && topology.migration_phase() != MigrationPhase::Copying => {

@@ -6,9 +6,9 @@ use holdfast_client::Diagnosis;
 use holdfast_client::proto::status_text::READ_STALLED;
 use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::topology_member::Role;
-use holdfast_client::proto::v1::{Availability, MemberRole, MigrationPhase, Problem, TopologyResponse};
+use holdfast_client::proto::v1::{Availability, MemberRole, MigrationPhase, Problem, SwitchedOff, TopologyResponse};
 
-use crate::output::replication::{comparison, lag};
+use crate::output::replication::{comparison, lag, secondaries};
 use crate::output::{ByteStyle, Json, Object, Simple, Tabular, ToJson, counted, go, is_reachable, lines, name_or_id};
 
 const NEARLY_FULL_PERCENT: u64 = 80;
@@ -18,8 +18,12 @@ fn can_commit(topology: &TopologyResponse) -> bool {
     topology.availability() == Availability::Available
 }
 
+fn serves_clients(topology: &TopologyResponse) -> bool {
+    topology.is_from_primary() && !topology.is_blocked_by_migration()
+}
+
 fn can_write(topology: &TopologyResponse) -> bool {
-    can_commit(topology) && topology.is_from_primary() && !topology.is_blocked_by_migration()
+    can_commit(topology) && serves_clients(topology) && !topology.are_writes_switched_off()
 }
 
 fn has_read_quorum(topology: &TopologyResponse) -> bool {
@@ -28,7 +32,7 @@ fn has_read_quorum(topology: &TopologyResponse) -> bool {
 
 /// Linearizable reads.
 fn can_read(topology: &TopologyResponse) -> bool {
-    has_read_quorum(topology) && topology.is_from_primary() && !topology.is_blocked_by_migration()
+    has_read_quorum(topology) && serves_clients(topology) && topology.switched_off() != SwitchedOff::AllWritesAndReads
 }
 
 /// The zones whose loss would stop writes.
@@ -47,6 +51,8 @@ fn reads(topology: &TopologyResponse) -> String {
         "NO, until it has loaded a new base".to_owned()
     } else if topology.hides_keys() {
         "NO, because of the migration".to_owned()
+    } else if topology.switched_off() == SwitchedOff::AllWritesAndReads {
+        "NO, the keys have moved to another cluster".to_owned()
     } else if can_read(topology) && are_disks_stalled {
         "of cached keys; others wait for stalled disks".to_owned()
     } else if can_read(topology) {
@@ -78,7 +84,9 @@ fn overview(topology: &TopologyResponse) -> Vec<String> {
     };
     let writes = match can_write(topology) {
         true if topology.migration_phase().is_following() => "yes, passed on to the source of the migration",
+        true if topology.switched_off() == SwitchedOff::SomeWrites => "yes, except for those that are switched off",
         true => "yes",
+        false if topology.are_writes_switched_off() => "NO, they are switched off",
         false if topology.is_blocked_by_migration() => "NO, because of the migration",
         false if topology.is_from_primary() => "NO",
         false => "NO, this cluster is not the primary",
@@ -110,7 +118,7 @@ fn migration(topology: &TopologyResponse) -> Option<String> {
     is_open.then(|| format!("Migration: {}; see `migrate status`", phase.name().replace('_', " ")))
 }
 
-/// Empty for a cluster that has never had another role than primary.
+/// Empty for a cluster that has no secondary, and has never had another role than primary.
 fn replication(topology: &TopologyResponse) -> Vec<String> {
     let Some(status) = &topology.replication else { return Vec::new() };
     let mut lines = vec![format!("Cluster:   {}", status.role_text())];
@@ -118,6 +126,7 @@ fn replication(topology: &TopologyResponse) -> Vec<String> {
         lines.push(format!("Source:    {}; lag {}", primary.archive_url, lag(status)));
         lines.push(format!("Compared:  {}", comparison(status)));
     }
+    lines.extend(secondaries(status).map(|secondary| format!("Secondary: {secondary}")));
     lines
 }
 

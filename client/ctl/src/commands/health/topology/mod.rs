@@ -18,6 +18,7 @@ pub(crate) async fn topology(session: &Session) -> Result<(), Failure> {
         warn(&format!("WARNING: {warning}"));
     }
     match answer.availability() {
+        _ if answer.are_writes_switched_off() => Err(Failure::unavailable()),
         Availability::Available | Availability::Unknown if answer.tolerates_any_zone_loss => Ok(()),
         Availability::Available | Availability::Unknown => Err(Failure::at_risk()),
         Availability::ReadOnly | Availability::NoLeader | Availability::NoQuorum => Err(Failure::unavailable()),
