@@ -103,7 +103,8 @@ fn every_advised_command_is_accepted() {
             continue;
         }
         checked += 1;
-        let Err(error) = cli.clone().try_get_matches_from(&words) else { continue };
+        let error = cli.clone().try_get_matches_from(&words).err();
+        let Some(error) = error.filter(|error| error.kind() != ErrorKind::DisplayHelp) else { continue };
         let lacks_arguments = matches!(
             error.kind(),
             ErrorKind::MissingRequiredArgument | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
