@@ -18,6 +18,10 @@ async fn secondary_follows_and_names_its_primary() {
     for words in ["put key value", "get before", "lease grant 60", "user add alice:secret", "compaction 2"] {
         west.expect_rejection(words, &east);
     }
+    for words in ["history before", "ls", "du", "diff before --from 1", "locks", "lease list"] {
+        west.expect_rejection(words, &east);
+        expect(&west.ctl(&format!("{words} --consistency s")), 0, &[]);
+    }
     expect(&west.ctl("replication status"), 0, &["secondary", "east", &east.store.location.url]);
     // At risk, as each cluster with one voter.
     west.wait_ctl("status", 10, "secondary of east").await;
