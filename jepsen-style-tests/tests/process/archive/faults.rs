@@ -53,7 +53,11 @@ async fn store_that_was_away_gets_every_write() {
     std::fs::rename(store.dir(), &away).unwrap();
     write(&cluster, 200, "first").await;
     wait_for_metric(&cluster, "holdfast_archive_lag_seconds", |lag_s| lag_s > 2.0).await;
-    expect(&ctl(&cluster, "backup status"), 10, &["uploading the log failed", "directory not found"]);
+    expect(
+        &ctl(&cluster, "backup status"),
+        11,
+        &["Restorable:  NO", "uploading the log failed", "directory not found"],
+    );
     expect(&ctl(&cluster, "backup doctor"), 11, &["FAILED   write"]);
     (0..3).for_each(|node| cluster.kill9(node));
     (0..3).for_each(|node| cluster.spawn(node));

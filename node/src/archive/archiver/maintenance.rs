@@ -162,7 +162,9 @@ impl Archiver {
     /// Reads the manifest, and keeps the result for the status.
     pub(super) async fn read_base(&self, key: &str) -> Result<(), ArchiveError> {
         let read = self.archive()?.without_retries().get_base(key).await.map(drop);
-        self.inner.knowledge.lock().unreadable_base = read.as_ref().err().map(|it| (key.to_owned(), it.to_string()));
+        // A wrong key is a fault of this member, and has its own warning.
+        let error = read.as_ref().err().filter(|error| !matches!(error, ArchiveError::Key(_)));
+        self.inner.knowledge.lock().unreadable_base = error.map(|error| (key.to_owned(), error.to_string()));
         read
     }
 
