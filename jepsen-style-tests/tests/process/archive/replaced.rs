@@ -16,7 +16,7 @@ async fn serves_nothing(cluster: &ProcessCluster, node: usize, by: &str) {
         Some(()).filter(|()| read.err().contains(by)).ok_or(read.err())
     };
     holdfast_jepsen::testbed::process::until(WAIT_TIMEOUT, "the name of the new cluster", rejected).await;
-    expect(&on_node("put key other --command-timeout=1s"), 1, &["cluster replaced", by]);
+    expect(&on_node("put key other --command-timeout=1s"), 2, &["cluster replaced", by]);
     expect(&on_node("status"), 2, &["its cluster was replaced", by, "cluster-replaced.md"]);
 }
 
