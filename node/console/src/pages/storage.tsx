@@ -1,7 +1,7 @@
 // The space of each member, and the times to which the keys can be restored.
 
 import type { ComponentChildren } from "preact";
-import { useState } from "preact/hooks";
+import { useMemo } from "preact/hooks";
 import type { ArchiveListing, Backup, Base, Int64, Member, Topology } from "../api";
 import { ago, count, duration, exactTime, nameOf, number, percent, size, time } from "../format";
 import { Answer, Badge, Bar, type Column, Commands, DocLink, Empty, Facts, Section, Table } from "../parts";
@@ -162,15 +162,15 @@ export function StoragePage({ topology }: { topology: Topology }) {
     const members = (topology.members ?? []).toSorted((a, b) => nameOf(a).localeCompare(nameOf(b)));
     const backup = usePoll<Backup>("holdfast/backup", 5000);
     const { answer, error, answeredAt: nowMs = 0 } = backup;
-    // Of the visit, so that the command does not change while it is copied.
-    const [revision] = useState(topology.header?.revision);
+    const compacted = number(answer?.history_start?.compact_revision);
+    const hasHistory = number(topology.header?.revision) > compacted;
+    // Kept until the next compaction, so that the command does not change while it is copied.
+    const revision = useMemo(() => topology.header?.revision, [compacted, hasHistory]);
     const startMs = number(answer?.history_start?.unix_s) * 1000;
     const target = startMs < nowMs - PREVIEW_AGE_MS ? duration(PREVIEW_AGE_MS) : time(startMs);
     const commands = {
         "Preview a restore": startMs > 0 && `holdfastctl restore --all --to '${target}' --dry-run`,
-        "Discard the cluster's history":
-            number(revision) > number(answer?.history_start?.compact_revision) &&
-            `holdfastctl compaction --physical ${revision}`,
+        "Discard the cluster's history": hasHistory && `holdfastctl compaction --physical ${revision}`,
         "Return free space to the disks": "holdfastctl defrag --cluster",
     };
     return (
