@@ -1,6 +1,6 @@
 //! The first command and the runbook for each kind of [`Problem`].
 //!
-//! A [`Remedy`] says what to do. A shell command and a `kubectl` command (`pod.rs`) are two renderings of that.
+//! A [`Remedy`] names what to do. A shell command and a `kubectl` command (`pod.rs`) are two renderings of that.
 
 use crate::v1::Problem;
 

@@ -1,7 +1,7 @@
 //! One grammar each for durations, sizes, times and endpoints, and the one place where bytes become text.
 //!
-//! The server and `holdfastctl` share them. What a `*_text` function writes, its `parse_*` function reads. An error is a
-//! message for people.
+//! The server and `holdfastctl` share them. What a `*_text` function writes, its `parse_*` function reads. An error is
+//! a message for people.
 
 mod endpoint;
 #[cfg(all(test, feature = "sizes"))]

@@ -1,3 +1,5 @@
+//! What people write is read, and what is printed is read back.
+
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
