@@ -4,6 +4,8 @@ pub use ::pem::Pem;
 
 const ENCRYPTED: &str = "private key encrypted; decrypt it first (openssl pkey -in ... -out ...)";
 const DAMAGED: &str = "a block is damaged or cut off; each needs its BEGIN line, base64 and its END line";
+/// A sequence with a length of two bytes. No text has these.
+const DER_START: &[u8] = &[0x30, 0x82];
 /// Blocks that contain certificates in another format.
 const WRAPPED_CERTIFICATES: [&str; 3] = ["TRUSTED CERTIFICATE", "X509 CERTIFICATE", "PKCS7"];
 
@@ -19,11 +21,20 @@ pub fn blocks(file: &[u8]) -> Result<Vec<Pem>, String> {
     let blocks = ::pem::parse_many(&text).map_err(|_| DAMAGED)?;
     // The library skips a block that lacks one of its two lines.
     let is_whole = ["--BEGIN ", "--END "].iter().all(|marker| text.matches(marker).count() == blocks.len());
-    if is_whole { Ok(blocks) } else { Err(DAMAGED.to_owned()) }
+    // An editor may have replaced the dashes of both.
+    let certificates = blocks.iter().filter(|block| block.tag().starts_with("CERTIFICATE")).count();
+    if is_whole && text.matches("BEGIN CERTIFICATE").count() == certificates {
+        Ok(blocks)
+    } else {
+        Err(DAMAGED.to_owned())
+    }
 }
 
 /// The certificates, in DER.
 pub fn certificates(file: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+    if file.split(|byte| *byte == b'\n').any(|line| line.starts_with(DER_START)) {
+        return Err("it is in DER, or a part of it is; convert that to PEM (openssl x509 -inform der)".to_owned());
+    }
     let blocks = blocks(file)?;
     if let Some(label) = blocks.iter().map(Pem::tag).find(|label| WRAPPED_CERTIFICATES.contains(label)) {
         return Err(format!("unsupported block: {label}; convert it to `BEGIN CERTIFICATE` with openssl"));
@@ -77,6 +88,8 @@ mod tests {
     #[test]
     fn bundle_with_an_unreadable_block_is_rejected() {
         let [one, two] = [1, 2].map(|byte| block("CERTIFICATE", byte));
+        assert!(certificates(&[one.as_bytes(), b"\x30\x82\x01\x02"].concat()).unwrap_err().contains("DER"));
+        assert!(certificates((one.clone() + &two.replace("-----", "\u{2014}\u{2013}")).as_bytes()).is_err());
         for bad in [&two[..60], &two[1..], &two[40..], &two.replace("AgIC", "A?IC"), &block("TRUSTED CERTIFICATE", 2)] {
             for bundle in [format!("{one}{bad}"), format!("{bad}\n{one}")] {
                 assert!(certificates(bundle.as_bytes()).is_err(), "{bundle}");

@@ -21,9 +21,10 @@ pub(crate) fn password(question: &str) -> io::Result<String> {
 
 /// For a new password. Editors add these to a file, and no one could type them later.
 pub(crate) fn reject_file_marks(password: &str) -> Result<(), Failure> {
-    if password.starts_with('\u{feff}') || password.ends_with('\r') {
+    if password.starts_with('\u{feff}') || password.ends_with('\r') || password.contains('\0') {
         return Err(Failure::args(
-            "the password has a byte order mark or a carriage return; save its file as UTF-8 without BOM, with LF",
+            "the password has a byte order mark, a carriage return or zero bytes; save its file as UTF-8 without BOM, \
+             with LF",
         ));
     }
     Ok(())
@@ -36,7 +37,8 @@ fn read_line() -> io::Result<String> {
     while input.read(&mut byte)? == 1 && byte != *b"\n" {
         line.extend(byte);
     }
-    let line = String::from_utf8(line).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    let not_utf8 = |_| io::Error::new(io::ErrorKind::InvalidData, "not UTF-8; save the file as UTF-8 without BOM");
+    let line = String::from_utf8(line).map_err(not_utf8)?;
     Ok(line.trim_end_matches('\r').to_owned())
 }
 

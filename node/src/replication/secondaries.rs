@@ -20,7 +20,8 @@ use crate::health::{Problem, Remedy};
 
 /// Of reports, and of reading them.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// A secondary that is this late reports only this often. Its primary may be gone, and then nothing deletes reports.
+/// A secondary that is this late and does not advance reports only this often. Its primary may be gone, and then
+/// nothing deletes reports.
 const LATE_INTERVAL: Duration = Duration::from_secs(600);
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(600);
@@ -33,10 +34,19 @@ const SECONDARIES_MAX: usize = 64;
 pub(super) struct Reports {
     newest: BTreeMap<u64, SecondaryReport>,
     has_read_predecessors: bool,
+    /// Of the last successful listing. Later silence may be this member's fault.
+    listed_unix_ms: u64,
+    /// On the leader of a secondary: since when its reports fail, and the last error.
+    failure: Option<(rt::Instant, String)>,
 }
 
 fn cluster_of(secondary: &Secondary) -> ReplicatedCluster {
     secondary.cluster.clone().unwrap_or_default()
+}
+
+/// Clusters in two regions may have equal URLs.
+fn takes_place_of(new: &ReplicatedCluster, old: &ReplicatedCluster) -> bool {
+    new.name == old.name && new.client_urls.iter().any(|url| old.client_urls.contains(url))
 }
 
 impl Reports {
@@ -62,11 +72,11 @@ impl Reports {
     /// For the primary of this timeline and epoch.
     fn list(&self, timeline: &str, epoch: u64, now_unix_ms: u64) -> Vec<Secondary> {
         let all = || self.newest.values().filter_map(|report| Some((report, report.secondary.as_ref()?)));
-        // A secondary that is created again may get another id.
+        // A secondary that is created again gets another id.
         let is_replaced = |old: &Secondary| {
-            let urls = cluster_of(old).client_urls;
-            let mut later = all().filter(|(_, new)| new.reported_unix_ms > old.reported_unix_ms);
-            later.any(|(it, new)| !it.is_forgotten && cluster_of(new).client_urls.iter().any(|url| urls.contains(url)))
+            let is_silent = now_unix_ms.saturating_sub(old.reported_unix_ms) > LAG_MS_MAX;
+            let mut later = all().filter(|(it, new)| !it.is_forgotten && new.reported_unix_ms > old.reported_unix_ms);
+            is_silent && later.any(|(_, new)| takes_place_of(&cluster_of(new), &cluster_of(old)))
         };
         let is_current = |report: &SecondaryReport| report.timeline != timeline || report.epoch == epoch;
         let listed = all().filter(|(report, it)| !report.is_forgotten && is_current(report) && !is_replaced(it));
@@ -99,20 +109,24 @@ pub(super) fn problem_of(secondary: &Secondary) -> Option<Problem> {
 
 /// Runs as long as the node.
 pub(super) async fn run(replicator: Arc<Replicator>) {
-    let (mut reported_at, error_lines) = (None, rt::LogLimit::new(ERROR_LOG_INTERVAL));
+    let (mut reported, error_lines) = (None, rt::LogLimit::new(ERROR_LOG_INTERVAL));
     rt::every(INTERVAL, async move || {
         let member = replicator.member();
         if !member.feature_level().is_ok_and(|level| level >= FeatureLevel::SECONDARY_REPORTS) {
             return;
         }
+        let mut error = None;
         if member.replication().is_primary() {
             let _reported_by_archiver = within(STORE_TIMEOUT, replicator.read_reports()).await;
-        } else if replicator.leads_secondary()
-            && let Err(error) = replicator.report_to_primary(&mut reported_at).await
-            && error_lines.admit(rt::now()).is_some()
-        {
+        } else if replicator.leads_secondary() {
+            error = replicator.report_to_primary(&mut reported).await.err();
+        }
+        if let Some(error) = error.as_ref().filter(|_| error_lines.admit(rt::now()).is_some()) {
             tracing::warn!(%error, doc = "docs/runbooks/secondary-lag.md", "report to primary failed");
         }
+        let failure = &mut replicator.reports.lock().failure;
+        let since = failure.as_ref().map_or_else(rt::now, |(since, _)| *since);
+        *failure = error.map(|error| (since, error.to_string()));
     })
     .await;
 }
@@ -122,17 +136,29 @@ impl Replicator {
     pub fn secondaries(&self) -> Vec<Secondary> {
         let row = self.member().replication();
         let Some(archive) = self.own_archive().filter(|_| row.is_primary()) else { return Vec::new() };
-        self.reports.lock().list(archive.timeline(), row.epoch_number(), self.now_unix_ms())
+        let reports = self.reports.lock();
+        reports.list(archive.timeline(), row.epoch_number(), reports.listed_unix_ms)
+    }
+
+    /// On a secondary. A primary that has never had a report does not know what it misses.
+    pub(super) fn reporting_problem(&self) -> Option<Problem> {
+        let (since, error) = self.reports.lock().failure.clone()?;
+        let age = Some(rt::elapsed_since(since)).filter(|age| *age > INTERVAL * 2)?;
+        let text = format!("reports to the primary fail, so it does not watch this secondary: {error}");
+        Some(Problem { age: Some(age), ..Problem::new(text, Remedy::SECONDARY_LAG) })
     }
 
     fn now_unix_ms(&self) -> u64 {
         self.member().peers().wall_clocks().cluster_unix_ms()
     }
 
-    async fn report_to_primary(&self, reported_at: &mut Option<rt::Instant>) -> Result<(), ReplicationError> {
+    /// `last` is the time and the revision of the last report.
+    async fn report_to_primary(&self, last: &mut Option<(rt::Instant, i64)>) -> Result<(), ReplicationError> {
         let status = self.status()?;
+        let revision = self.member().revision()?.0;
         let is_late = Duration::from_millis(status.lag_ms.saturating_sub(status.delay_ms)) > LATE_INTERVAL;
-        if !status.is_following() || (is_late && reported_at.is_some_and(|at| rt::elapsed_since(at) < LATE_INTERVAL)) {
+        let is_known = last.is_some_and(|(at, reported)| reported == revision && rt::elapsed_since(at) < LATE_INTERVAL);
+        if !status.is_following() || (is_late && is_known) {
             return Ok(());
         }
         let archive = self.archive_of(&status.primary.unwrap_or_default())?;
@@ -141,18 +167,20 @@ impl Replicator {
             reported_unix_ms: self.now_unix_ms(),
             lag_ms: status.lag_ms,
             delay_ms: status.delay_ms,
-            revision: self.member().revision()?.0,
+            revision,
             problem: status.problem,
         };
         let report = SecondaryReport { secondary: Some(secondary), epoch: status.epoch, ..SecondaryReport::default() };
         within(STORE_TIMEOUT, archive.put_report(report)).await?;
-        *reported_at = Some(rt::now());
+        *last = Some((rt::now(), revision));
         Ok(())
     }
 
     async fn read_reports(&self) -> Result<(), ArchiveError> {
         let Some(archive) = self.own_archive() else { return Ok(()) };
+        let begun_unix_ms = self.now_unix_ms();
         self.read_reports_in(&archive).await?;
+        self.reports.lock().listed_unix_ms = begun_unix_ms;
         // Their secondaries never advance again, so later reports have nothing new.
         if self.reports.lock().has_read_predecessors && self.member().uptime() > LATE_INTERVAL {
             return Ok(());
@@ -233,6 +261,10 @@ mod tests {
         assert_eq!(listed(vec![report(7, "west", 5000), silent()]), [(7, 1000, false)]);
         assert_eq!(listed(vec![silent(), report(8, "north", 0)]), [(7, 61_000, true), (8, 1000, false)]);
         assert_eq!(listed(vec![silent(), report(8, "west", 0)]), [(8, 1000, false)]);
+        let mut other_region = report(8, "west", 0);
+        other_region.secondary.as_mut().unwrap().cluster.as_mut().unwrap().name = "other".to_owned();
+        assert_eq!(listed(vec![silent(), other_region]), [(7, 61_000, true), (8, 1000, false)]);
+        assert_eq!(listed(vec![report(7, "west", 1), report(8, "west", 0)]).len(), 2);
         assert_eq!(listed(vec![silent(), forgotten()]), []);
         assert_eq!(listed(vec![forgotten(), report(7, "west", 0)]), [(7, 1000, false)], "it still runs");
         assert_eq!(listed(vec![SecondaryReport { epoch: 0, ..silent() }]), [], "from before a switch of roles");

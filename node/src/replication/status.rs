@@ -58,6 +58,9 @@ impl Replicator {
     pub fn problems(&self) -> Vec<Problem> {
         let now = self.member().peers().wall_clocks().cluster_unix_ms();
         let mut problems = problems_of(&self.member().replication(), now);
+        if problems.is_empty() {
+            problems.extend(self.reporting_problem());
+        }
         problems.extend(self.secondaries().iter().filter_map(super::secondaries::problem_of));
         problems
     }

@@ -27,7 +27,9 @@ pub enum Transport {
 /// Parses `HOST[:PORT]`, the same after `http://` or `https://`, `unix://PATH` and `unixs://PATH`. Spaces around it and
 /// a last `/` are ignored.
 pub fn parse_endpoint(text: &str) -> Result<Endpoint, String> {
-    let wrong = |why: &str| format!("{text:?} {why}");
+    // What precedes `@` may be a password.
+    let shown = text.rsplit_once('@').map_or_else(|| text.to_owned(), |(_, host)| format!("...@{host}"));
+    let wrong = |why: &str| format!("{shown:?} {why}");
     let (scheme, rest) = text.trim().split_once("://").unwrap_or(("", text.trim()));
     let (has_tls, is_unix) = match scheme.to_ascii_lowercase().as_str() {
         "" if rest == text.trim() => (None, false),

@@ -54,11 +54,24 @@ fn durations_are_read_as_people_write_them() {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
     }
-    for text in
-        ["", "10", "s", "10x", "-1s", "1h30", "5M", "1e9s", "1,5h", "ten seconds", "300y", "99999999999999999999s"]
-    {
+    for text in [
+        "",
+        "10",
+        "s",
+        "10x",
+        "-1s",
+        "1h30",
+        "5M",
+        "1 2s",
+        "1e9s",
+        "1,5h",
+        "ten seconds",
+        "300y",
+        "99999999999999999999s",
+    ] {
         assert!(parse_duration(text).is_err(), "{text:?}");
     }
+    assert!(parse_duration("18446744073709551615s1000ms").unwrap_err().contains("too long"));
 }
 
 #[test]
@@ -74,7 +87,7 @@ fn sizes_have_decimal_and_binary_units() {
     ] {
         assert_eq!(parse_size(text), Ok(bytes), "{text}");
     }
-    for text in ["", "MB", "1.5", "1.5B", "-1", "1+1", "1,5GB", "99999999TiB", "18446744073709551616"] {
+    for text in ["", "MB", "1.5", "1.5B", "0.0001kB", "-1", "1+1", "1,5GB", "99999999TiB", "18446744073709551616"] {
         assert!(parse_size(text).is_err(), "{text}");
     }
 }
@@ -95,6 +108,7 @@ fn endpoints_are_read_whole_or_rejected() {
     {
         assert!(parse_endpoint(text).is_err(), "{text:?}");
     }
+    assert!(!parse_endpoint("http://user:secret@a:1").unwrap_err().contains("secret"));
 }
 
 #[test]
@@ -109,6 +123,7 @@ fn files_are_decoded_as_editors_save_them() {
     }
     assert_eq!(decode(b"").as_deref(), Ok(""));
     assert_eq!(decode(b"a").as_deref(), Ok("a"));
+    assert_eq!(decode_lossy(b"# gr\xfcn").as_deref(), Ok("# gr\u{fffd}n"));
     assert!(decode(b"a\ngr\xfcn").unwrap_err().starts_with("line 2 is not UTF-8"));
     assert!(decode(&utf16("a: b", u16::to_le_bytes)).unwrap_err().contains("UTF-16 without"));
 }

@@ -19,7 +19,7 @@ async fn history_without_an_archive_stays_while_it_fits_and_status_shows_its_sta
         }
     };
     overwrite(QUOTA_BYTES / 8).await;
-    expect(&ctl(&cluster, "status"), 10, &["Backup:    none; `restore` can go back to revision 1 ("]);
+    expect(&ctl(&cluster, "status"), 10, &["Backup:    none; `restore` can go back to revision 1 or to 20"]);
 
     overwrite(QUOTA_BYTES / 2).await;
     until(WAIT_TIMEOUT, "compaction", || async {

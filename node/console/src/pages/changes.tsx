@@ -26,7 +26,8 @@ async function loadPage(
     options: { keys_only: boolean },
     signal: AbortSignal,
 ) {
-    const request = { prefix: btoa(prefix), from_revision: from, limit: PAGE_CHANGES, serializable: true, ...options };
+    const keys = { prefix: btoa(prefix), with_transient: true };
+    const request = { ...keys, from_revision: from, limit: PAGE_CHANGES, serializable: true, ...options };
     let diff: Diff = { next_key: btoa(start ?? ""), to_revision: to };
     // A page may be empty, and not be the last.
     do {

@@ -93,7 +93,7 @@ impl Client {
         let Some(path) = &self.location.options_file else { return Ok(String::new()) };
         let text = match read_file(&RealDisk, path, OPTIONS_BYTES_MAX + 1) {
             Ok(bytes) if bytes.len() as u64 > OPTIONS_BYTES_MAX => Err(format!("more than {OPTIONS_BYTES_MAX} bytes")),
-            Ok(bytes) => holdfast_proto::text::decode(&bytes),
+            Ok(bytes) => holdfast_proto::text::decode_lossy(&bytes),
             Err(error) => Err(error.to_string()),
         };
         text.map_err(|reason| format!("options file unreadable: {}: {reason}", path.display()))
@@ -110,6 +110,10 @@ fn parse_options(text: &str, url: &str) -> Result<Vec<StoreOption>, String> {
     let (mut options, mut is_for_url) = (Vec::new(), true);
     for (number, line) in lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
         if let Some(prefix) = without_comment(line).strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
+            // Such as `[default]` of another program's file, which would hide all lines after it.
+            if !prefix.contains('/') {
+                return Err(format!("invalid options file: line {number} is not a URL like [s3://bucket]"));
+            }
             let rest = url.strip_prefix(prefix.trim().trim_end_matches('/'));
             is_for_url = rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
             continue;
@@ -117,6 +121,9 @@ fn parse_options(text: &str, url: &str) -> Result<Vec<StoreOption>, String> {
         let pair = line.trim_start_matches("export ").split_once('=');
         let (name, value) = pair.ok_or_else(|| format!("invalid options file: line {number} is not NAME=value"))?;
         let value = unquoted(value).ok_or_else(|| format!("invalid options file: line {number} has an open quote"))?;
+        if [name, value].iter().any(|text| text.contains(char::REPLACEMENT_CHARACTER)) {
+            return Err(format!("invalid options file: line {number} is not UTF-8; save it as UTF-8"));
+        }
         options.extend(is_for_url.then(|| (number, name.trim().to_ascii_lowercase(), value.to_owned())));
     }
     Ok(options)
@@ -391,6 +398,8 @@ mod tests {
             assert_eq!(options, ["a=eu", "b=x # y", "c=#a$b#\\", "d=", "e={\"a\": 1}"]);
         }
         assert_eq!(parse_options("A=\"secret", "").unwrap_err(), "invalid options file: line 1 has an open quote");
+        assert!(parse_options("[default]\nA=b", "").unwrap_err().contains("line 1 is not a URL"));
+        assert!(parse_options("# \u{fffd}\nA=\u{fffd}", "").unwrap_err().contains("line 2 is not UTF-8"));
     }
 
     #[tokio::test]

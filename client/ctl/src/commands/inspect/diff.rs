@@ -57,6 +57,7 @@ pub(crate) async fn diff(session: &Session, args: DiffArgs) -> Result<(), Failur
         to_revision,
         keys_only: args.keys_only,
         serializable: args.consistency.is_serializable(),
+        with_transient: true,
         ..DiffRequest::default()
     };
     let mut totals = DiffTotals { from, from_revision, ..DiffTotals::default() };

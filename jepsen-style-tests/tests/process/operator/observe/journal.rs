@@ -56,6 +56,7 @@ async fn report_of_a_lost_quorum_has_impact_duration_and_cause() {
         if report.contains(", until ") { Ok(report) } else { Err(report) }
     })
     .await;
+    assert!(report.lines().any(|line| line == "## Summary"), "{report}");
     assert!(!report.contains("another member answers there"), "{report}");
     let summary = ["requests failed", "without a leader", "| Detection |", "| Duration |", ", until "];
     expect_in_order(&report, &[&summary[..], &["**peer unreachable**", "xychart-beta", "ready to serve"]].concat());

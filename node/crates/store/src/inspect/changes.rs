@@ -100,13 +100,22 @@ impl KeyEvents {
         }
     }
 
-    fn read(self, view: &dyn View, keys_only: bool, budget: &mut PageBudget) -> Result<Option<KeyChange>, ReadError> {
+    fn read(
+        self,
+        view: &dyn View,
+        request: &DiffRequest,
+        budget: &mut PageBudget,
+    ) -> Result<Option<KeyChange>, ReadError> {
         let Some(after) = self.after else { return Ok(None) };
+        let is_transient = self.before.is_none() && after.kind != EventKind::Put;
+        if is_transient && !request.with_transient {
+            return Ok(None);
+        }
         let mut before = self.before.map(|rev| versions::read(view, rev)).transpose()?;
         let mut after = versions::read(view, after.meta.mod_rev)?;
         let value = |version: &KeyVersion| version.kv.as_ref().map(|kv| kv.value.clone());
         let is_value_equal = !after.is_deletion && before.as_ref().is_some_and(|before| value(before) == value(&after));
-        if keys_only {
+        if request.keys_only {
             before.iter_mut().chain([&mut after]).for_each(|version| budget.omit_value(version));
         }
         let change = KeyChange { before, after: Some(after), writes: self.writes, is_value_equal };
@@ -127,7 +136,7 @@ pub fn diff(view: &dyn View, readable: &KeySet, request: &DiffRequest) -> Result
     for keys in readable_ranges(readable, &request.prefix, &request.start_key) {
         versions::scan(view, &keys, &mut |key, row| {
             if key != last_key {
-                page.changes.extend(std::mem::take(&mut events).read(view, request.keys_only, &mut budget)?);
+                page.changes.extend(std::mem::take(&mut events).read(view, request, &mut budget)?);
                 if budget.is_used_up() || visited >= DIFF_EVENTS_MAX {
                     page.next_key = Bytes::copy_from_slice(key);
                     return Ok(ControlFlow::Break(()));
@@ -142,6 +151,6 @@ pub fn diff(view: &dyn View, readable: &KeySet, request: &DiffRequest) -> Result
             break;
         }
     }
-    page.changes.extend(events.read(view, request.keys_only, &mut budget)?);
+    page.changes.extend(events.read(view, request, &mut budget)?);
     Ok(page)
 }

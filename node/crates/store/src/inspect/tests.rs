@@ -143,14 +143,20 @@ fn usage_has_the_sums_of_the_readable_keys() {
 
 #[test]
 fn pages_of_a_diff_have_each_changed_key_once() {
+    [false, true].into_iter().for_each(check_diffs);
+}
+
+fn check_diffs(with_transient: bool) {
     for_random_states(|view, readable, model, prefix| {
         let (from_revision, to_revision) = (60, 200);
         let changes = model.iter().filter(|(key, _)| key.starts_with(prefix)).map(|(key, events)| {
             let writes = events.iter().filter(|(at, _)| (from_revision + 1..=to_revision).contains(at)).count() as u64;
             (key.clone(), [from_revision, to_revision].map(|at| value_at(events, at).cloned()), writes)
         });
+        let changes = changes.filter(|(_, values, _)| with_transient || values.iter().any(Option::is_some));
         let expected: Vec<_> = changes.filter(|(_, _, writes)| *writes > 0).collect();
-        let mut request = DiffRequest { prefix: prefix.into(), from_revision, to_revision, ..DiffRequest::default() };
+        let mut request =
+            DiffRequest { prefix: prefix.into(), from_revision, to_revision, with_transient, ..DiffRequest::default() };
         let mut found = Vec::new();
         loop {
             let page = diff(view, readable, &request).unwrap();

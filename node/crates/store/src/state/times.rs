@@ -34,8 +34,8 @@ pub fn revision_at(view: &dyn View, unix_ms: u64) -> Result<Option<(Revision, u6
         let middle = low + (high - low + 1) / 2;
         match written_unix_ms(view, Revision(middle))? {
             Some(written) if written < unix_ms => low = middle,
-            Some(_) => high = middle - 1,
-            None => return Ok(None),
+            // Without an author, only the second is known.
+            Some(_) | None => high = middle - 1,
         }
     }
     Ok(Some(if Revision(low) == at_end.0 { at_end } else { (Revision(low), unix_s) }))
@@ -154,6 +154,15 @@ mod tests {
         apply(&*engine, 15_500, command::compact(CompactionRequest { revision: 6, physical: false }));
         assert_eq!(at(seconds), [None, None, None, None, Some(6), Some(6), Some(7)]);
         assert_eq!(first_second(&*engine.view()).unwrap(), Some(14));
+    }
+
+    #[test]
+    fn time_within_a_second_without_authors_resolves_to_its_start() {
+        let engine = MemoryEngineFactory::new(std::sync::Arc::new(FaultyDisk::new(1))).open("/s".as_ref()).unwrap();
+        let put = || command::put(PutRequest { key: "k".into(), ..PutRequest::default() });
+        apply(&*engine, 8_000, command::raise_feature_level(FeatureLevel(4)));
+        [9_000, 10_250, 12_400].into_iter().for_each(|unix_ms| apply(&*engine, unix_ms, put()));
+        assert_eq!(revision_at(&*engine.view(), 10_500).unwrap(), Some((Revision(2), 10)));
     }
 
     #[test]

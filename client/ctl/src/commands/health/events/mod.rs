@@ -129,7 +129,7 @@ pub(crate) async fn incident(session: &Session, args: IncidentArgs) -> Result<()
     let to = args.to.map_or_else(|| now_unix_s() + 1, |to| to.div_ceil(1000));
     let traffic = session.client.traffic(Duration::from_secs(to.saturating_sub(args.from / 1000)), Some(to)).await?;
     let incident = Incident { events: merged(events), silent_members, journal_begins_unix_ms: oldest_unix_ms, traffic };
-    line(incident.markdown().trim_end())
+    incident.markdown().trim_end().lines().try_for_each(line)
 }
 
 #[cfg(test)]

@@ -107,7 +107,7 @@ fn overview(topology: &TopologyResponse) -> Vec<String> {
 /// Only without an archive.
 fn backup(topology: &TopologyResponse) -> Option<String> {
     let start = topology.history_without_archive?;
-    let time = if start.unix_s == 0 { String::new() } else { format!(" ({})", utc_text(start.unix_s * 1000)) };
+    let time = if start.unix_s == 0 { String::new() } else { format!(" or to {}", utc_text(start.unix_s * 1000)) };
     let revision = start.compact_revision.max(1);
     Some(format!("Backup:    none; `restore` can go back to revision {revision}{time}, from the cluster's own history"))
 }

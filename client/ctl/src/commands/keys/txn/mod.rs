@@ -88,8 +88,9 @@ fn split_blocks(text: &str) -> Result<[Vec<&str>; 3], String> {
     }
     match blocks.each_ref().map(Vec::is_empty) {
         [true, true, true] => Err("transaction empty; write it to standard input, as in `txn --help`".to_owned()),
+        [true, true, false] => Err(format!("without a comparison, the third block never runs; {ADVICE}")),
         // Only the exact form shows that the second block is empty on purpose.
-        [_, true, false] if ended < blocks.len() => {
+        [_, true, false] if ended != blocks.len() => {
             Err(format!("the requests would run only if a comparison fails; {ADVICE}"))
         }
         _ => Ok(blocks),
@@ -109,6 +110,8 @@ mod tests {
             ("c\n\n\ns\n\n\nf\n\n", "line 7 is after"),
             ("c\n\ns\n\n\nf\n", "line 6 is after"),
             ("c\n\n\ns\n", "only if a comparison fails"),
+            ("c\n\n\ns\n\n\n", "only if a comparison fails"),
+            ("\n\ns\n\n", "never runs"),
             ("", "empty"),
             ("\n\n\n", "empty"),
         ] {
