@@ -531,7 +531,7 @@ groups:
           command: "holdfastctl limits list"
           runbook: docs/operate/overload.md#limits
       - alert: HoldfastIdempotencyRecordsFull
-        expr: max by (job, cluster_id, kind) (holdfast_idempotency_record_bytes / ignoring (kind) group_left holdfast_idempotency_record_max_bytes * on (job, instance) group_left (cluster_id) holdfast:member) > 0.8
+        expr: max by (job, cluster_id, kind) (holdfast_idempotency_record_bytes / ignoring (kind) group_left holdfast_idempotency_record_max_bytes * on (job, instance) group_left (cluster_id) holdfast:member) > 0.7
         for: 5m
         labels: { severity: ticket }
         annotations:

@@ -78,6 +78,10 @@ impl Dialer {
         Self { tls, proofs: PeerProofs::generate(), ..Self::default() }
     }
 
+    pub fn with_tls(self, tls: PeerTls) -> Self {
+        Self { tls, ..self }
+    }
+
     pub fn has_tls(&self) -> bool {
         self.tls.config().is_some()
     }

@@ -45,18 +45,18 @@ pub fn start(member: &Arc<Member>, settings: &Settings, identity: &NodeIdentity,
     halt.supervise("proposals", batcher);
     halt.supervise("urgent-proposals", urgent_batcher);
     halt.supervise("read-index", read_rounds);
-    start_health_and_requests(&components);
+    start_health_and_requests(&components, settings);
     start_control(&components, settings);
     start_repair(&components, identity.clone());
     components
 }
 
-fn start_health_and_requests(components: &Components) {
+fn start_health_and_requests(components: &Components, settings: &Settings) {
     let Components { member, health, leases, .. } = components;
     let (halt, replica, sender) = (member.halt(), member.replica(), health.clone());
     halt.supervise("detectors", health::run_detectors(health.clone()));
     halt.supervise("probes", health::run_probes(health.clone()));
-    halt.supervise("reconnect-check", health::run_reconnects(health.clone()));
+    halt.supervise("reconnect-check", health::run_reconnects(health.clone(), settings.tls.clone()));
     halt.supervise_job("removal-monitor", health::run_removal(health.clone()));
     halt.supervise("quorum-check", replica.clone().run_quorum_check(member.timing().election()));
     halt.supervise("log-retention", replica.clone().run_log_retention(move || sender.sender_problem()));

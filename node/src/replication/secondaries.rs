@@ -83,10 +83,15 @@ impl Reports {
         let secondaries = listed.map(|(report, secondary)| {
             let mut secondary = secondary.clone();
             let silent_ms = Some(now_unix_ms.saturating_sub(secondary.reported_unix_ms)).filter(|ms| *ms > LAG_MS_MAX);
+            // From here on, its next report may wait.
+            let is_late =
+                Duration::from_millis(secondary.lag_ms.saturating_sub(secondary.delay_ms)) > LATE_INTERVAL / 2;
+            let pause = if is_late { LATE_INTERVAL * 2 } else { Duration::ZERO };
+            let is_down = silent_ms.is_some_and(|ms| Duration::from_millis(ms) > pause);
             secondary.lag_ms = secondary.lag_ms.saturating_add(silent_ms.unwrap_or(0));
             if report.timeline != timeline {
                 secondary.problem = "it follows the cluster that a restore has replaced; create it again".to_owned();
-            } else if silent_ms.is_some() && secondary.problem.is_empty() {
+            } else if is_down && secondary.problem.is_empty() {
                 secondary.problem = "it is down, or cannot write to the archive".to_owned();
             }
             secondary

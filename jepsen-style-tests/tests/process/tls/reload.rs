@@ -140,6 +140,11 @@ async fn unfinished_change_of_the_authority_keeps_members_from_being_stopped() {
     (1..3).for_each(|node| files[node].hold(&successor.issue("node", &hosts(&cluster, node))));
     expect_status(&flags, 0, &["Problems:  0"]).await;
     expect(&ctl(&cluster, "wait --ok-to-stop=n1 --timeout=30s"), 0, &[]);
+
+    // Half of a renewal: the member goes on with the old pair.
+    std::fs::copy(successor.issue("node", &hosts(&cluster, 1)).certificate, &files[1].certificate).unwrap();
+    expect_status(&flags, 10, &["TLS files invalid: n2 could not start again", "do not match"]).await;
+    expect(&ctl(&cluster, "wait --ok-to-stop=n2 --timeout=0"), 11, &["TLS files of n2 are invalid"]);
 }
 
 /// The first certificates may be the reason why the others are not reached.

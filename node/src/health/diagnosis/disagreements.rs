@@ -22,15 +22,19 @@ pub fn cannot_reconnect_to(answer: &HelloResponse, answers: &[Option<HelloRespon
     targets.filter(|id| answers.iter().flatten().any(|other| other.member_id == *id)).collect()
 }
 
-/// One for each member whose new connections fail.
+/// One for each member whose TLS files are invalid, or whose new connections fail.
 pub fn reconnect_problems(members: &MemberList, answers: &[Option<HelloResponse>]) -> Vec<Problem> {
     let problem = |(entry, answer): (&MemberEntry, &HelloResponse)| {
+        let name = &entry.member.name;
+        if let Some(own) = answer.reconnect_failures.iter().find(|failure| failure.member_id == entry.id.0) {
+            let text = format!("TLS files invalid: {name} could not start again: {}", own.error);
+            return Some(Problem { member: Some(entry.id), ..Problem::new(text, Remedy::CERTIFICATE) });
+        }
         let failures = answer.reconnect_failures.iter().filter_map(|failure| {
             let (target, _) = running(members, answers).find(|(target, _)| target.id.0 == failure.member_id)?;
             Some(format!("to {} ({})", target.member.name, failure.error))
         });
         let failures = Some(failures.collect::<Vec<_>>().join(", ")).filter(|failures| !failures.is_empty())?;
-        let name = &entry.member.name;
         let text = format!("new peer connections fail: from {name} {failures}; restart no member until they pass");
         Some(Problem { member: Some(entry.id), ..Problem::new(text, Remedy::PEER_TLS) })
     };

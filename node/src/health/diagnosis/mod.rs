@@ -27,12 +27,13 @@ use holdfast_base::types::{ByteSize, Condition, Conditions, MemberId};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_proto::log::Policy;
 use holdfast_proto::status_text::{READ_STALLED, STALE_DISK, STARTING};
+use holdfast_proto::v1::switch::Feature;
 use holdfast_proto::{peer, v1};
 use holdfast_store::policy;
 
 use super::{LAG_ENTRIES_MAX, Problem, Remedy, SpaceLevel, SpaceStatus, is_above_quota};
 use crate::health::Health;
-use crate::member::{Deadline, RequestError};
+use crate::member::{Deadline, Member, RequestError};
 use crate::raft::{MemberAttributes, MemberEntry, MemberList, choose_standby, standbys};
 use availability::{Assessment, Availability};
 use catch_up::CatchUp;
@@ -117,7 +118,7 @@ impl Health {
         }
         warnings.extend(self.role_warnings(&members, &rows));
         warnings.extend(purged.into_iter().chain(broken_links).chain(of_machines));
-        warnings.extend(self.member.policy().as_deref().and_then(switch_warning));
+        warnings.extend(self.member.policy().and_then(|policy| switch_warning(&policy, &self.member)));
         warnings.extend(self.records_problem());
         let may_have_leader =
             matches!(assessment.availability, Availability::CatchingUp | Availability::NoSpace | Availability::Stalled)
@@ -212,9 +213,12 @@ fn leader_of(answers: &[Option<peer::HelloResponse>]) -> Option<MemberId> {
 }
 
 /// Without tenants and reasons, because the topology does not need the role root.
-fn switch_warning(policy: &Policy) -> Option<Problem> {
-    let names: BTreeSet<_> = policy.switches_off.iter().map(|switch| policy::feature_name(switch.feature())).collect();
-    let since_unix_s = policy.switches_off.iter().map(|switch| switch.since_unix_s).min()?;
+fn switch_warning(policy: &Policy, member: &Member) -> Option<Problem> {
+    // Only a primary obeys the switch of uploads.
+    let is_primary = member.replication().is_primary();
+    let switches = policy.switches_off.iter().filter(|it| is_primary || it.feature() != Feature::ArchiveUploads);
+    let names: BTreeSet<_> = switches.clone().map(|switch| policy::feature_name(switch.feature())).collect();
+    let since_unix_s = switches.map(|switch| switch.since_unix_s).min()?;
     let age = Duration::from_millis(rt::wall_unix_ms().saturating_sub(since_unix_s as u64 * 1000));
     let text = format!("switched off: {}", Vec::from_iter(names).join(", "));
     Some(Problem { age: Some(age), ..Problem::new(text, Remedy::SWITCH) })

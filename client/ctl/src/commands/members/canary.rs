@@ -49,6 +49,9 @@ pub(crate) fn failed_reconnects(
 ) -> Vec<String> {
     let name = |member: &TopologyMember| name_or_id(&member.name, member.id);
     let of_member = |from: &TopologyMember| {
+        if from.cannot_reconnect_to.contains(&from.id) && counts(from, from) {
+            return Some(format!("the TLS files of {} are invalid", name(from)));
+        }
         let failed = topology.members.iter().filter(|to| from.cannot_reconnect_to.contains(&to.id) && counts(from, to));
         let names: Vec<_> = failed.map(name).collect();
         (!names.is_empty()).then(|| format!("new connections fail from {} to {}", name(from), names.join(", ")))
