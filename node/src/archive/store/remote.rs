@@ -388,11 +388,11 @@ mod tests {
     fn options_file_may_have_comments_and_be_saved_by_windows() {
         let text = "\u{feff}A=eu # region\r\nB = 'x # y' # it's quoted\r\nC=#a$b#\\\r\nD= # none\r\nE={\"a\": 1}\r\n\
             [s3://other] # east\r\nA=us\r\n";
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let location = StoreLocation { options_file: Some(file.path().into()), ..StoreLocation::new("") };
-        let client = Client { location, connected: Mutex::default() };
         for bytes in [text.into(), text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>()] {
-            std::fs::write(&file, bytes).unwrap();
+            let mut file = tempfile::NamedTempFile::new().unwrap();
+            std::io::Write::write_all(&mut file, &bytes).unwrap();
+            let location = StoreLocation { options_file: Some(file.path().into()), ..StoreLocation::new("") };
+            let client = Client { location, connected: Mutex::default() };
             let options = parse_options(&client.options_text().unwrap(), "").unwrap();
             let options: Vec<_> = options.iter().map(|(_, name, value)| format!("{name}={value}")).collect();
             assert_eq!(options, ["a=eu", "b=x # y", "c=#a$b#\\", "d=", "e={\"a\": 1}"]);

@@ -52,7 +52,7 @@ pub async fn run(health: Arc<Health>) {
         match *level {
             RecordsLevel::Enough => tracing::info!(event = "alarm", percent, "idempotency records have space"),
             RecordsLevel::NearlyFull => {
-                tracing::warn!(event = "alarm", percent, doc, "idempotency records nearly full")
+                tracing::warn!(event = "alarm", percent, doc, "idempotency records nearly full");
             }
             RecordsLevel::Full => tracing::error!(event = "alarm", percent, doc, "idempotency records full"),
         }

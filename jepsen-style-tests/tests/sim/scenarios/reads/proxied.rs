@@ -6,6 +6,7 @@ use holdfast_base::rt::{self, nemesis};
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
 use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, ResponseHeader, TxnRequest, request_op};
+use madsim::net::NetSim;
 use madsim::rand::{Rng, thread_rng};
 use madsim::time::sleep;
 use tonic::Request;
@@ -70,10 +71,14 @@ pub async fn proxied_reads_change_upstream_in_order(trace: Trace) {
     let zones = ["a", "b", "c", "d", "e"].map(str::to_owned).to_vec();
     let cluster = start_with(&ClusterOptions { zones, ..ClusterOptions::default() }, &trace).await;
     let leader = cluster.wait_leader(None).await;
-    let [lagging, behind] = [1, 2].map(|offset| (leader + offset) % cluster.len());
+    let [lagging, behind, first, other] = [1, 2, 3, 4].map(|offset| (leader + offset) % cluster.len());
     // It answers last, so it is not the first upstream.
     cluster.pause(behind);
     start_lagging(&cluster, lagging, leader).await;
+    // These two are no upstreams, and keep a quorum. An upstream without a leader would get no read.
+    for node in [leader, other] {
+        NetSim::current().clog_link(cluster.machine_id(lagging), cluster.machine_id(node));
+    }
     cluster.resume(behind);
     sleep(Duration::from_secs(5)).await;
 
@@ -81,7 +86,7 @@ pub async fn proxied_reads_change_upstream_in_order(trace: Trace) {
     let written = put(&cluster, lagging, "key", &[], TIMEOUT).await.expect("an upstream answers").revision;
     // Until it knows that the write is committed.
     sleep(Duration::from_millis(200)).await;
-    (0..cluster.len()).filter(|node| ![lagging, behind].contains(node)).for_each(|node| cluster.kill(node));
+    cluster.kill(first);
     let (header, ()) = futures::join!(read(&cluster, lagging, TIMEOUT), async {
         sleep(Duration::from_millis(150)).await;
         nemesis::set_stalled_thread(cluster.machine_id(behind), None);
