@@ -218,7 +218,7 @@ fn hint(error: &Error) -> Option<&'static str> {
             "start the members that are down; if a quorum is lost for good, see docs/runbooks/quorum-loss.md",
         ),
         ("too many requests", "send less, or later; `status` shows an overload, and `limits list` the limits"),
-        ("holdfast: switched off", "`switch list` shows who turned it off and why; `switch on NAME` ends that"),
+        ("holdfast: switched off", "`switch list` shows who turned it off and why; `switch on` ends that"),
         ("storage limit reached", "`limits list` shows the usage: delete keys, or raise the limit with `limits set`"),
         (
             "bad leader transferee",

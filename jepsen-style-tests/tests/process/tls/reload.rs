@@ -131,6 +131,9 @@ async fn unfinished_change_of_the_authority_keeps_members_from_being_stopped() {
     expect_status(&flags, 0, &["Problems:  0"]).await;
 
     replace_file(&bundle, &successor.pem());
+    for node in 0..3 {
+        cluster.wait_for_log(node, REPLACED).await;
+    }
     let texts = ["Writes:    yes", "Problems:  3", "new peer connections fail: from n1 to n", "UnknownIssuer"];
     expect_status(&flags, 10, &texts).await;
     for goal in ["--ready", "--ready=n1", "--ok-to-stop=n1", "--ok-to-stop=n2"] {
