@@ -131,7 +131,13 @@ impl Client {
 
     operation! {
         /// Restores the newest and a random revision on a member, and compares them with the cluster.
-        restore_drill() = drill(DrillRequest {}) -> Drill(DrillReport)
+        restore_drill() = drill(DrillRequest::default()) -> Drill(DrillReport)
+    }
+
+    operation! {
+        /// Restores the newest state that an S3 bucket with versions had at a time, and compares it with the cluster.
+        /// A member of an earlier version runs an ordinary drill, whose report has no `as_of_unix_ms`.
+        restore_drill_as_of(as_of_unix_ms: u64) = drill(DrillRequest { as_of_unix_ms }) -> Drill(DrillReport)
     }
 
     operation! {

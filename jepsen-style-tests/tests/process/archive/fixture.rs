@@ -11,6 +11,8 @@ use holdfast_jepsen::testbed::process::{
 use holdfast_node::archive::{ArchiveStore, ObjectStore, ObjectStoreFactory as _, RemoteStores, StoreLocation};
 use tempfile::TempDir;
 
+use super::bucket::{BUCKET_URL, Bucket};
+
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// An empty archive.
@@ -38,6 +40,15 @@ impl Store {
         let dir = folder.path().join("archive");
         std::fs::create_dir(&dir).expect("a new directory");
         Self { location: StoreLocation::new(&format!("file://{}", dir.display())), folder }
+    }
+
+    /// A new prefix in the bucket.
+    pub fn in_bucket(bucket: &Bucket) -> Self {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let options_file = folder.path().join("options");
+        std::fs::write(&options_file, bucket.options()).expect("a new file");
+        let location = StoreLocation::new(&format!("{BUCKET_URL}/{:016x}", rand::random::<u64>()));
+        Self { location: StoreLocation { options_file: Some(options_file), ..location }, folder }
     }
 
     pub fn dir(&self) -> PathBuf {

@@ -3,6 +3,7 @@
 //! HOLDFAST_TEST_ARCHIVE_URL and HOLDFAST_TEST_ARCHIVE_OPTIONS name an object store and its options file.
 //! `make archive` starts one, and also runs the measurements.
 
+pub(crate) mod bucket;
 mod choices;
 mod earlier_data;
 pub(crate) mod encryption;
