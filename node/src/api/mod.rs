@@ -160,6 +160,7 @@ pub struct ClientServices {
     context: ApiContext,
     components: Components,
     archiver: Option<Archiver>,
+    replicator: Arc<Replicator>,
     monitor: Monitor,
 }
 
@@ -225,8 +226,17 @@ pub fn client_services(options: &ApiOptions) -> ClientServices {
         router: handler(etcd::reflection::add(routes)),
         direct: Box::new(move |path, head, message| wire::direct::call(&kv, path, head, message)),
     });
-    let ApiOptions { components, archiver, monitor, .. } = options.clone();
-    ClientServices { grpc, inbound_calls: InboundCalls::default(), proxied, context, components, archiver, monitor }
+    let ApiOptions { components, archiver, replicator, monitor, .. } = options.clone();
+    ClientServices {
+        grpc,
+        inbound_calls: InboundCalls::default(),
+        proxied,
+        context,
+        components,
+        archiver,
+        replicator,
+        monitor,
+    }
 }
 
 /// Largest message that a client may send, in bytes.
@@ -245,6 +255,7 @@ pub fn peer_routes(clients: &ClientServices, gate: PeerGate, raft: RaftService, 
     let archiver = ArchiverServer::new(holdfast::backup::ArchiverService {
         member: Arc::clone(&components.member),
         archiver: clients.archiver.clone(),
+        replicator: Arc::clone(&clients.replicator),
     });
     let monitor = MonitorServer::new(holdfast::operations::MonitorService(clients.monitor.clone()));
     let repair = RepairServer::new(RepairService::new(Arc::clone(&components.member)));

@@ -9,6 +9,7 @@
 //!   records.rs       any leader, every 2 s               records promotions in archives, and finds a forced one
 //!   secondaries.rs   all clusters, every 5 s             a secondary reports its lag, and its primary reads that
 //!   switch.rs        the member that an operator calls   demotion and promotion
+//!   keys.rs          the same                            whether all readers of an archive have one of its keys
 //!   lost_writes.rs   the same                            what a forced promotion has left behind
 //!   migration/       see there                           the move from etcd
 //! ```
@@ -16,6 +17,7 @@
 mod archive_source;
 mod comparison;
 mod follower;
+mod keys;
 mod lookahead;
 mod lost_writes;
 mod migration;
@@ -66,6 +68,7 @@ pub struct Replicator {
     /// By their URLs.
     stores: Mutex<BTreeMap<String, ArchiveStore>>,
     reports: Mutex<secondaries::Reports>,
+    reported_keys: Mutex<Option<keys::ReportedKeys>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -97,7 +100,12 @@ impl ReplicationError {
 impl Replicator {
     /// Also starts the background tasks.
     pub fn start(deps: ReplicatorDeps) -> Arc<Self> {
-        let replicator = Arc::new(Self { deps, stores: Mutex::default(), reports: Mutex::default() });
+        let replicator = Arc::new(Self {
+            deps,
+            stores: Mutex::default(),
+            reports: Mutex::default(),
+            reported_keys: Mutex::default(),
+        });
         let halt = replicator.member().halt();
         if !replicator.member().is_witness() {
             replicator.member().applier().role.set_in_doubt(replicator.own_archive().is_some());

@@ -167,6 +167,7 @@ impl Replicator {
             return Ok(());
         }
         let archive = self.archive_of(&status.primary.unwrap_or_default())?;
+        let member_keys = self.keys_for_report(&archive).await;
         let secondary = Secondary {
             cluster: status.cluster,
             reported_unix_ms: self.now_unix_ms(),
@@ -174,6 +175,7 @@ impl Replicator {
             delay_ms: status.delay_ms,
             revision,
             problem: status.problem,
+            member_keys,
         };
         let report = SecondaryReport { secondary: Some(secondary), epoch: status.epoch, ..SecondaryReport::default() };
         within(STORE_TIMEOUT, archive.put_report(report)).await?;
@@ -181,7 +183,7 @@ impl Replicator {
         Ok(())
     }
 
-    async fn read_reports(&self) -> Result<(), ArchiveError> {
+    pub(super) async fn read_reports(&self) -> Result<(), ArchiveError> {
         let Some(archive) = self.own_archive() else { return Ok(()) };
         let begun_unix_ms = self.now_unix_ms();
         self.read_reports_in(&archive).await?;

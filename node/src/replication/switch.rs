@@ -83,12 +83,19 @@ impl Replicator {
     }
 
     async fn check_readable(&self, successor: &ReplicatedCluster, timeout: Duration) -> Done {
+        let end = Deadline::after(timeout);
         let problem = match within(timeout, async { self.archive_of(successor)?.list_bases().await }).await {
             Ok(bases) if bases.is_empty() => "it has no base there".to_owned(),
-            Ok(_) => return Ok(()),
+            Ok(_) => return self.check_keys(successor, end.remaining()).await,
             Err(error) => error.to_string(),
         };
         reject(format!("this cluster could not follow {successor} at {:?}: {problem}", successor.archive_url))
+    }
+
+    async fn check_keys(&self, successor: &ReplicatedCluster, timeout: Duration) -> Done {
+        within(timeout, self.check_keys_for_switch(successor)).await.or_else(|error| {
+            reject(format!("this cluster and {successor} could not read each other's archive: {error}"))
+        })
     }
 
     pub async fn decline(&self, epoch: u64, deadline: Deadline) -> Done {

@@ -1,17 +1,12 @@
 //! Encrypted archives and snapshots, and restores from a bucket with versions.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
 
 use bytes::Bytes;
 use holdfast_base::codec::hex;
 use holdfast_jepsen::testbed::process::{ProcessCluster, WAIT_TIMEOUT, holdfast_bin, until};
 use holdfast_node::archive::PutMode;
 use holdfast_proto::encryption::Key;
-use holdfast_proto::kms::key_management_service_server::{KeyManagementService, KeyManagementServiceServer};
-use holdfast_proto::kms::{DecryptRequest, DecryptResponse, EncryptRequest, EncryptResponse};
-use tonic::{Request, Response, Status};
 
 use super::fixture::{Store, archived, ctl, expect, next_second, run_words, started};
 
@@ -100,51 +95,6 @@ async fn follower_with_a_wrong_key_is_reported() {
     expect(&ctl(&cluster, "backup doctor"), 11, &["wrong key"]);
     cluster.client().put("key", "value").await.unwrap();
     archived(&cluster).await;
-}
-
-/// Its key has versions, and it needs its annotation back.
-struct Plugin {
-    key: Key,
-    version: Arc<AtomicU8>,
-}
-
-impl KeyManagementService for Plugin {
-    async fn encrypt(&self, request: Request<EncryptRequest>) -> Result<Response<EncryptResponse>, Status> {
-        let key_id = format!("version-{}", self.version.load(Ordering::Relaxed));
-        let ciphertext = self.key.seal(format!("{key_id}note").as_bytes(), &request.get_ref().plaintext).into();
-        let annotations = [("example.org".to_owned(), Bytes::from("note"))].into();
-        Ok(Response::new(EncryptResponse { ciphertext, key_id, annotations }))
-    }
-
-    async fn decrypt(&self, request: Request<DecryptRequest>) -> Result<Response<DecryptResponse>, Status> {
-        let DecryptRequest { ciphertext, key_id, annotations, .. } = request.into_inner();
-        let context = [key_id.as_bytes(), annotations.get("example.org").map_or(&[], |note| &note[..])].concat();
-        let plaintext = self.key.open(&context, &ciphertext).ok_or_else(|| Status::invalid_argument("not mine"))?;
-        Ok(Response::new(DecryptResponse { plaintext: plaintext.into() }))
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn master_key_of_a_kms_plugin_rotates_and_may_be_away() {
-    let (store, version) = (Store::directory(), Arc::new(AtomicU8::new(1)));
-    let (socket, away) = (store.folder.path().join("kms.sock"), store.folder.path().join("away.sock"));
-    let listener = tokio::net::UnixListener::bind(&socket).unwrap();
-    let listener = futures::stream::poll_fn(move |context| listener.poll_accept(context).map_ok(|it| it.0).map(Some));
-    let plugin = KeyManagementServiceServer::new(Plugin { key: Key::random(), version: Arc::clone(&version) });
-    tokio::spawn(tonic::transport::Server::builder().serve_with_incoming(plugin, listener));
-    let mut cluster = started(&store.spec(1).flag("--archive-kms-socket", socket.display())).await;
-    expect(&ctl(&cluster, "backup keys list"), 0, &["KMS version-1"]);
-    version.store(2, Ordering::Relaxed);
-    expect(&ctl(&cluster, "backup keys rotate"), 0, &["KMS version-2"]);
-
-    std::fs::rename(&socket, &away).unwrap();
-    expect(&ctl(&cluster, "put key value"), 0, &[]);
-    expect(&ctl(&cluster, "backup now"), 0, &[]);
-    expect(&ctl(&cluster, "backup doctor"), 11, &["KMS plugin failed"]);
-    cluster.terminate(0).await;
-    let restore = format!("--to latest --data-dir {}/restored --archive-kms-socket", store.folder.path().display());
-    expect(&store.restore(&format!("{restore} {}", socket.display())), 1, &["KMS plugin failed"]);
-    expect(&store.restore(&format!("{restore} {}", away.display())), 0, &["Restored revision 2,"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

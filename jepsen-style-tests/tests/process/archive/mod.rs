@@ -10,6 +10,7 @@ pub(crate) mod encryption;
 mod faults;
 pub(crate) mod fixture;
 mod history;
+mod kms;
 mod measurements;
 mod replaced;
 mod restores;

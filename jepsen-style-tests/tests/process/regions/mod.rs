@@ -5,5 +5,6 @@ mod fixture;
 mod following;
 mod forced;
 mod go_client;
+mod keys;
 mod rounds;
 mod switchover;

@@ -7,14 +7,14 @@ use holdfast_base::metrics::RpcKind::{ServerStream, Unary};
 use holdfast_base::rt;
 use holdfast_base::types::FeatureLevel;
 use holdfast_proto::archive::archiver_server::Archiver as ArchiverApi;
-use holdfast_proto::archive::{ExchangeRequest, FindRequest, FindResponse, MemberState};
+use holdfast_proto::archive::{ExchangeRequest, FindRequest, FindResponse, KeysRequest, MemberState};
 use holdfast_proto::encryption::Key;
 use holdfast_proto::text::{exact_utc_text, utc_text};
 use holdfast_proto::v1::backup_server::Backup;
 use holdfast_proto::v1::backup_update::Update;
 use holdfast_proto::v1::{
     BackupStatusRequest, BackupStatusResponse, BackupUpdate, CreateBaseRequest, DoctorRequest, DrillRequest,
-    FindRevisionRequest, FindRevisionResponse, KeyringRequest, ListArchiveRequest, PruneArchiveRequest,
+    FindRevisionRequest, FindRevisionResponse, KeyringRequest, ListArchiveRequest, MemberKeys, PruneArchiveRequest,
     ReadArchivedHistoryRequest, ReadArchivedKeysRequest, RestoreTarget, VerifyArchiveRequest,
 };
 use holdfast_store::auth::BuiltinRole;
@@ -32,6 +32,7 @@ use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RequiredRole, Rpc
 use crate::api::grpc_status::{self, OrStatus as _};
 use crate::archive::{ArchiveError, Archiver};
 use crate::member::Member;
+use crate::replication::Replicator;
 
 const SERVICE: &str = "holdfast.v1.Backup";
 /// By which a client's clock may be ahead.
@@ -44,6 +45,7 @@ type Updates = job::Updates<BackupUpdate>;
 pub struct BackupService {
     context: ApiContext,
     archiver: Option<Archiver>,
+    replicator: Arc<Replicator>,
     stopping: TerminationSignal,
     status: RpcMethod,
     find_revision: RpcMethod,
@@ -64,6 +66,7 @@ impl BackupService {
         Self {
             context: context.clone(),
             archiver: options.archiver.clone(),
+            replicator: Arc::clone(&options.replicator),
             stopping: TerminationSignal::new(context, options),
             status: context.rpc(Unary, SERVICE, "Status").for_role(BuiltinRole::Monitor).served_by_learners(),
             find_revision: context.rpc(Unary, SERVICE, "FindRevision").require_role(RequiredRole::User),
@@ -170,7 +173,8 @@ fn describe_keyring_request(request: &KeyringRequest) -> String {
     let given =
         request.master_keys.iter().take(KEYS_LOGGED_MAX).filter_map(|key| Some(Key::from_bytes(key)?.id().to_string()));
     let given: Vec<String> = given.collect();
-    format!("{} id={:.16} sent_keys={}", request.action().as_str_name(), request.id, given.join(","))
+    let forced = if request.force { " forced" } else { "" };
+    format!("{} id={:.16} sent_keys={}{forced}", request.action().as_str_name(), request.id, given.join(","))
 }
 
 /// Never `Unavailable`: the member works, and clients would report a lost connection.
@@ -268,8 +272,10 @@ impl Backup for BackupService {
 
     async fn keyring(&self, request: Request<KeyringRequest>) -> Result<Response<Updates>, Status> {
         let subject = Subject::from(describe_keyring_request(request.get_ref()));
+        let replicator = Arc::clone(&self.replicator);
         self.stream((&self.keyring, subject), request, |request, archiver, job| async move {
-            archiver.change_keyring(&request, &job.progress).await.map(Update::Keyring)
+            job.progress.begin("reading the keyring", 0);
+            Box::pin(replicator.change_keyring(&archiver.archive()?, &request)).await.map(Update::Keyring)
         })
         .await
     }
@@ -278,6 +284,7 @@ impl Backup for BackupService {
 pub struct ArchiverService {
     pub member: Arc<Member>,
     pub archiver: Option<Archiver>,
+    pub replicator: Arc<Replicator>,
 }
 
 impl ArchiverApi for ArchiverService {
@@ -296,5 +303,11 @@ impl ArchiverApi for ArchiverService {
         let is_found =
             archiver.has_object(&key).await.map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(Response::new(FindResponse { is_found }))
+    }
+
+    async fn keys(&self, request: Request<KeysRequest>) -> Result<Response<MemberKeys>, Status> {
+        let KeysRequest { envelope, wrapped } = request.into_inner();
+        self.member.peers().check(envelope.as_ref())?;
+        Ok(Response::new(self.replicator.own_keys(&wrapped).await))
     }
 }

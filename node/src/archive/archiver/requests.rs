@@ -5,11 +5,9 @@ use std::sync::Arc;
 use holdfast_base::rt;
 use holdfast_proto::etcdserverpb::RangeRequest;
 use holdfast_proto::v1::doctor_check::Result as CheckResult;
-use holdfast_proto::v1::keyring_request::Action;
 use holdfast_proto::v1::verify_archive_request::Level;
 use holdfast_proto::v1::{
-    ArchiveListing, ArchivedKeys, DoctorCheck, DoctorReport, KeyringListing, KeyringRequest, PruneReport,
-    ReadArchivedKeysRequest, VerifyReport,
+    ArchiveListing, ArchivedKeys, DoctorCheck, DoctorReport, PruneReport, ReadArchivedKeysRequest, VerifyReport,
 };
 use holdfast_store::mvcc::{RangeChunks, RangeCounts};
 use tokio::sync::OwnedSemaphorePermit;
@@ -55,25 +53,11 @@ impl Archiver {
         self.prune_listed(&archive, &mut inspected, is_dry_run, progress).await
     }
 
-    pub async fn change_keyring(
-        &self,
-        request: &KeyringRequest,
-        progress: &Progress,
-    ) -> Result<KeyringListing, ArchiveError> {
-        progress.begin("reading the keyring", 0);
-        let listing = self.archive()?.change_keyring(request).await?;
-        if request.action() != Action::List {
-            let ids: Vec<&str> = listing.master_keys.iter().map(|master| master.id.as_str()).collect();
-            let (action, master_keys) = (request.action().as_str_name(), ids.join(","));
-            tracing::info!(event = "archive", action, master_keys, "keyring changed");
-        }
-        Ok(listing)
-    }
-
     pub async fn doctor(&self, progress: &Progress) -> Result<DoctorReport, ArchiveError> {
         progress.begin("testing the store", 0);
         self.exchange_with_all().await;
         let mut checks = self.archive()?.doctor(|key| self.check_shared(key)).await;
+        checks.extend(self.archive()?.check_kms().await);
         let (mut warnings, answering, peers) = (self.setup_warnings(), self.others(), self.member().peers());
         let silent = self
             .member()

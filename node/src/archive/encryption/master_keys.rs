@@ -1,14 +1,15 @@
 //! Master keys, which wrap the data key: those of a key file, and that of a KMS plugin.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use holdfast_base::env::{Disk, read_file};
 use holdfast_base::rt;
 use holdfast_proto::archive::WrappedKey;
 use holdfast_proto::encryption::Key;
-use holdfast_proto::v1::MasterKey;
+use holdfast_proto::v1::{MasterKey, MemberKeys};
 
-use super::keyring::master_of;
+use super::keyring::{MASTER_KEYS_MAX, master_of};
 use super::kms;
 
 const KEY_FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -26,6 +27,38 @@ impl KeySources {
     pub fn is_any(&self) -> bool {
         self.file.is_some() || self.kms_socket.is_some()
     }
+
+    /// The keys in the file, those of `wrapped` that the plugin unwraps, and the plugin's current one. Without a name.
+    pub async fn member_keys(&self, disk: &Arc<dyn Disk>, wrapped: &[WrappedKey]) -> MemberKeys {
+        let mut found = MemberKeys { has_answered: true, ..MemberKeys::default() };
+        if let Some(path) = self.file.clone() {
+            let disk = Arc::clone(disk);
+            let read = rt::spawn_blocking(move || read_key_file(&*disk, &path)).await;
+            match read.unwrap_or_else(|error| Err(error.to_string())) {
+                Ok(keys) => found.ids.extend(keys.iter().map(|key| key.id().to_string())),
+                Err(error) => found.error = error,
+            }
+        }
+        let Some(socket) = &self.kms_socket else { return found };
+        for wrapped in wrapped.iter().take(MASTER_KEYS_MAX) {
+            if is_of_kms(wrapped) {
+                match kms::unwrap_key(socket, wrapped).await {
+                    Ok(_) => found.ids.push(master_of(wrapped).id),
+                    Err(error) => found.error = error,
+                }
+            }
+        }
+        match kms::current_id(socket).await {
+            Ok(id) if wrapped.iter().any(|it| master_of(it).id == id) => {}
+            Ok(id) => found.ids.push(id),
+            Err(error) => found.error = error,
+        }
+        found
+    }
+}
+
+pub(super) fn is_of_kms(wrapped: &WrappedKey) -> bool {
+    !master_of(wrapped).kms_key_id.is_empty()
 }
 
 /// At least one key.
@@ -51,6 +84,10 @@ impl MasterKeys {
     pub fn read(sources: &KeySources, disk: &dyn Disk) -> Result<Self, String> {
         let keys = sources.file.as_deref().map(|path| read_key_file(disk, path)).transpose()?;
         Ok(Self { keys: keys.unwrap_or_default(), kms_socket: sources.kms_socket.clone() })
+    }
+
+    pub fn with(&self, given: &[Key]) -> Self {
+        Self { keys: [&self.keys[..], given].concat(), kms_socket: self.kms_socket.clone() }
     }
 
     fn key(&self, id: &str) -> Option<&Key> {
@@ -90,7 +127,7 @@ impl MasterKeys {
     /// The error names the keys that would do.
     pub async fn unwrap_any(&self, all: &[WrappedKey]) -> Result<Vec<u8>, String> {
         // Files first, because a KMS may be slow or away.
-        let (of_files, of_kms): (Vec<_>, Vec<_>) = all.iter().partition(|it| master_of(it).kms_key_id.is_empty());
+        let (of_kms, of_files): (Vec<_>, Vec<_>) = all.iter().partition(|it| is_of_kms(it));
         let mut own: Vec<String> = self.keys.iter().map(|key| key.id().to_string()).collect();
         for wrapped in of_files.into_iter().chain(of_kms) {
             match self.unwrap_key(wrapped).await {

@@ -25,6 +25,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_base::env::Disk;
 use holdfast_base::rt;
+use holdfast_proto::archive::WrappedKey;
 use holdfast_proto::encryption::{Key, KeyId};
 use tokio::sync::Mutex;
 
@@ -187,6 +188,23 @@ impl Archive {
         Ok(known.damaged.into_iter().chain(known.locked.map(|(_, error)| error)).collect())
     }
 
+    /// The wrappings of the newest data key; empty if the archive is plain. Fails unless this member could read the
+    /// archive after a restart.
+    pub async fn read_wrapped_keys(&self) -> Result<Vec<WrappedKey>, ArchiveError> {
+        if self.keys().sources.is_none() {
+            return self.check_plain().await.map(|()| Vec::new());
+        }
+        let mut known = Known::default();
+        self.read_keyrings(&mut known).await?;
+        Ok(known.for_writing()?.wrapped().to_vec())
+    }
+
+    /// The same from memory, so it is empty before the first use of the archive.
+    pub async fn known_wrapped_keys(&self) -> Vec<WrappedKey> {
+        let known = self.keys().known.lock().await;
+        known.newest.as_ref().map(|keyring| keyring.wrapped().to_vec()).unwrap_or_default()
+    }
+
     /// Until the archive has a timeline, another member may still give it a keyring.
     async fn check_plain(&self) -> Result<(), ArchiveError> {
         let mut known = self.keys().known.lock().await;
@@ -246,6 +264,11 @@ impl Archive {
 
     /// Needs the master keys only for a keyring that is new, so uploads go on while a KMS is away.
     async fn read_keyrings(&self, known: &mut Known) -> Result<(), ArchiveError> {
+        self.read_keyrings_with(known, &[]).await
+    }
+
+    /// Tries the `given` master keys beside those of this member.
+    async fn read_keyrings_with(&self, known: &mut Known, given: &[Key]) -> Result<(), ArchiveError> {
         let keys = self.list_keyrings().await?;
         // First, because a store may list a new object only after a moment.
         known.choose_newest();
@@ -256,7 +279,7 @@ impl Archive {
                 continue;
             }
             match self.attempts(OBJECT_TIMEOUT, || self.store().get(&key)).await {
-                Ok(stored) => self.open_keyring(key, stored, known).await?,
+                Ok(stored) => self.open_keyring(key, stored, known, given).await?,
                 // Also if a change has just replaced it, because the listing may then lack the new one.
                 Err(error) => return Err(store_error("get", &key, &error)),
             }
@@ -265,7 +288,13 @@ impl Archive {
         Ok(())
     }
 
-    async fn open_keyring(&self, key: String, stored: Bytes, known: &mut Known) -> Result<(), ArchiveError> {
+    async fn open_keyring(
+        &self,
+        key: String,
+        stored: Bytes,
+        known: &mut Known,
+        given: &[Key],
+    ) -> Result<(), ArchiveError> {
         let locked = match keyring::Locked::decode(&key, stored) {
             Ok(locked) => locked,
             Err(detail) => {
@@ -276,7 +305,7 @@ impl Archive {
         let (number, same) = (locked.number(), known.keyrings().find(|it| it.is_from(&locked)).cloned());
         let opened = match same {
             Some(keyring) => Ok(keyring),
-            None => locked.open(&self.keys().master_keys().await?).await.map(Arc::new),
+            None => locked.open(&self.keys().master_keys().await?.with(given)).await.map(Arc::new),
         };
         match opened {
             Ok(keyring) => drop(known.opened.insert(key, keyring)),

@@ -31,8 +31,8 @@ async fn encrypted(key: &Key) -> Cluster {
 
 async fn change(archive: &Archive, action: Action, id: &str, keys: &[&Key]) -> Result<KeyringListing, String> {
     let master_keys = keys.iter().map(|key| key.bytes().to_vec().into()).collect();
-    let request = KeyringRequest { action: action.into(), master_keys, id: id.to_owned() };
-    archive.change_keyring(&request).await.map_err(|error| error.to_string())
+    let request = KeyringRequest { action: action.into(), master_keys, id: id.to_owned(), ..Default::default() };
+    archive.change_keyring(&request, |_| async { Ok(()) }).await.map_err(|error| error.to_string())
 }
 
 async fn key_error(archive: &Archive) -> String {

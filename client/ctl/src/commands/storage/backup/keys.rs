@@ -19,22 +19,31 @@ pub(crate) enum KeysCommand {
     List,
     /// Adds the master keys of a file; without one, those that the member has been given
     Add { file: Option<PathBuf> },
-    /// Starts a new data key for new objects
-    Rotate(OtherKeys),
+    /// Starts a new data key for new objects, and moves to the new key of a KMS plugin
+    Rotate {
+        /// Change only the data key if the KMS plugin has no new key
+        #[arg(long)]
+        same_kms_key: bool,
+        #[command(flatten)]
+        change: KeyChange,
+    },
     /// Removes a master key, and starts a new data key
     Remove {
         /// As `list` shows it
         id: String,
         #[command(flatten)]
-        others: OtherKeys,
+        change: KeyChange,
     },
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct OtherKeys {
+pub(crate) struct KeyChange {
     /// A master key that stays and that the members do not have, such as an offline one; repeat for each
     #[arg(long, value_name = "FILE")]
     with: Vec<PathBuf>,
+    /// Give up the old master key although a member or a secondary is not known to have another
+    #[arg(long)]
+    force: bool,
 }
 
 /// At least one key.
@@ -45,17 +54,25 @@ pub(crate) fn read_key_file(path: &Path) -> Result<Vec<Key>, Failure> {
 }
 
 pub(super) async fn keys(session: &Session, command: KeysCommand) -> Result<(), Failure> {
-    let (action, id, files) = match command {
-        KeysCommand::List => (Action::List, String::new(), Vec::new()),
-        KeysCommand::Add { file } => (Action::Add, String::new(), Vec::from_iter(file)),
-        KeysCommand::Rotate(others) => (Action::Rotate, String::new(), others.with),
-        KeysCommand::Remove { id, others } => (Action::Remove, id, others.with),
+    let mut request = KeyringRequest::default();
+    let (action, files) = match command {
+        KeysCommand::List => (Action::List, Vec::new()),
+        KeysCommand::Add { file } => (Action::Add, Vec::from_iter(file)),
+        KeysCommand::Rotate { same_kms_key, change } => {
+            request.same_kms_key = same_kms_key;
+            request.force = change.force;
+            (Action::Rotate, change.with)
+        }
+        KeysCommand::Remove { id, change } => {
+            request.id = id;
+            request.force = change.force;
+            (Action::Remove, change.with)
+        }
     };
-    let mut master_keys = Vec::new();
+    request.set_action(action);
     for file in files {
-        master_keys.extend(read_key_file(&file)?.iter().map(|key| key.bytes().to_vec().into()));
+        request.master_keys.extend(read_key_file(&file)?.iter().map(|key| key.bytes().to_vec().into()));
     }
-    let request = KeyringRequest { action: action.into(), master_keys, id };
     session.printer.show(&session.client.archive_keyring(&request, |_| {}).await?)?;
     if matches!(action, Action::Rotate | Action::Remove) {
         warn("all members use the new data key within 30 s; `holdfastctl backup now` uploads a whole base with it");
