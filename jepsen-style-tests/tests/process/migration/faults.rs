@@ -1,10 +1,11 @@
-//! The rate limit, and the loss of members on both sides.
+//! The rate limit, large responses of the watch, and the loss of members on both sides.
 
 use std::time::Instant;
 
+use holdfast_client::Put;
 use holdfast_jepsen::testbed::process::{Load, ProcessCluster, ProcessClusterSpec};
 
-use super::fixture::{Migration, has_etcd, history, put};
+use super::fixture::{Migration, has_etcd, history, keys, put};
 
 const MIB: usize = 1 << 20;
 
@@ -38,6 +39,36 @@ async fn copy_keeps_to_its_rate_limit() {
     migration.start("--rate 1MiB");
     assert!(begun.elapsed().as_secs() >= 5, "{:?}", begun.elapsed());
     migration.expect_equal_keys().await;
+}
+
+/// The larger backlog needs fragments. With them, etcd would take minutes for the deletion.
+#[tokio::test(flavor = "multi_thread")]
+async fn backlog_and_deletion_of_many_keys_are_followed_without_another_copy() {
+    const KEYS_PER_TXN: usize = 5_000;
+    if !has_etcd() {
+        return;
+    }
+    let mut migration = Migration::new(&ProcessClusterSpec::etcd(1).flag("--max-txn-ops", KEYS_PER_TXN), 1).await;
+    let (etcd, holdfast) = (migration.at_source("root"), migration.at_target("root"));
+    for first in (0..100_000).step_by(KEYS_PER_TXN) {
+        let puts = (first..first + KEYS_PER_TXN).map(|number| Put::new(format!("short/{number:06}"), ""));
+        puts.fold(etcd.txn(), |txn, put| txn.then(put)).await.unwrap();
+    }
+    migration.start("");
+    let followed = migration.wait_status("comparison", |status| status["comparison"].is_object()).await;
+
+    for mebibytes in [5, 34] {
+        migration.target.kill9(0);
+        for _ in 0..mebibytes {
+            put(&etcd, "large", &"x".repeat(MIB)).await;
+        }
+        let last = put(&etcd, "last", "value").await;
+        migration.target.spawn(0);
+        assert_eq!(keys(&holdfast, "last").await[0].mod_revision, last);
+    }
+    etcd.delete("short/").prefix().await.unwrap();
+    migration.expect_equal_keys().await;
+    assert_eq!(migration.wait_phase("following").await["comparison"], followed["comparison"], "it has copied again");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,11 @@
 //! Follows the source with a watch of all keys. Every revision has an event, so a missing revision shows at once. That
 //! is why a prefix is filtered here, and not by the source.
+//!
+//! etcd cuts a response into fragments in quadratic time: minutes for the deletion of 100,000 keys. It goes on with
+//! that after the watch is closed. So fragments are requested only to get past a response that was too large, and a
+//! watch is replaced only when it is idle.
 
+use std::collections::VecDeque;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -10,14 +15,14 @@ use holdfast_base::env::mutant_active;
 use holdfast_base::rt;
 use holdfast_proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
-use holdfast_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use holdfast_proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use holdfast_proto::log::migration_change::{Change, Events};
 use holdfast_proto::mvccpb::Event;
 use prost::Message as _;
-use tonic::{Request, Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 
 use super::leader::{Leader, Task};
-use super::source::{Connection, RESPONSE_BYTES_MAX, within};
+use super::source::{Connection, Source, within};
 use super::{CALL_TIMEOUT, MigrationError};
 use crate::member::Deadline;
 
@@ -25,6 +30,8 @@ use crate::member::Deadline;
 const BATCH_BYTES: usize = 2 * 1024 * 1024;
 /// A revision is one command, which must fit into a message between members.
 const REVISION_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// A response has up to 1,000 revisions. Decoded, small events take several times this size.
+const RESPONSE_BYTES_MAX: usize = REVISION_BYTES_MAX;
 /// Counted for each event, so that small ones count too.
 const EVENT_BYTES: usize = 32;
 /// Then the source's member is probed.
@@ -32,6 +39,8 @@ const SILENCE: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the first watch and the next ones wait for a revision that their member has. Then the source is copied.
 const MISS_TIMEOUTS: [Duration; 3] = [Duration::from_secs(2), Duration::from_secs(5), Duration::from_secs(20)];
+/// How long a watch may work on one response, during which it answers no request for progress.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How many watches have not delivered a revision.
 #[derive(Default)]
@@ -40,12 +49,26 @@ pub(super) struct Misses {
     count: usize,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Framing {
+    Whole,
+    /// Until the cluster has this revision.
+    Fragments {
+        until: i64,
+    },
+}
+
 struct EventStream<'a> {
     leader: &'a Leader<'a>,
     connection: Connection,
     responses: Streaming<WatchResponse>,
     /// Its drop ends the requests. Otherwise the stream would stay open, and with it the connection.
-    _requests: mpsc::UnboundedSender<WatchRequest>,
+    requests: mpsc::UnboundedSender<WatchRequest>,
+    framing: Framing,
+    /// The events of the last response that are in no batch yet.
+    unread: VecDeque<Event>,
+    /// Whether the next response continues the last one.
+    is_fragment: bool,
     /// The revisions that are complete and not proposed.
     batch: Events,
     batch_bytes: usize,
@@ -65,43 +88,82 @@ impl Leader<'_> {
     pub async fn follow_until(&self, last: impl Future<Output = i64>) -> Result<i64, MigrationError> {
         // A proposal of an earlier attempt may have been applied since.
         self.migrator.deps.reads.read_barrier(Deadline::after(CALL_TIMEOUT)).await?;
-        let (mut events, mut last) = (EventStream::open(self).await?, pin!(last));
+        let mut events = EventStream::open(self, Framing::Whole).await?;
+        let mut last = pin!(last);
         let last = loop {
-            tokio::select! {
+            let received = tokio::select! {
                 biased;
                 last = &mut last => break last,
-                received = events.receive() => received?,
-            }
-            events.propose().await?;
+                received = events.receive() => received,
+            };
+            events = events.advance(received).await?;
         };
         while events.batch.after_revision < last && !mutant_active!(CutoverWithoutDrain) {
-            events.receive().await?;
-            events.propose().await?;
+            let received = events.receive().await;
+            events = events.advance(received).await?;
         }
         Ok(events.batch.after_revision)
     }
 }
 
 impl<'a> EventStream<'a> {
-    async fn open(leader: &'a Leader<'a>) -> Result<Self, MigrationError> {
-        let (connection, revision) = (leader.source.connect().await?, leader.migrator.member().revision()?.0);
-        // Not from the next one: a watch from exactly the compacted revision lacks its deletions, in older etcds.
-        let (key, range_end) = ("\0".into(), "\0".into());
-        let create =
-            WatchCreateRequest { key, range_end, start_revision: revision, fragment: true, ..Default::default() };
+    async fn open(leader: &'a Leader<'a>, framing: Framing) -> Result<Self, MigrationError> {
+        let connection = leader.source.connect().await?;
+        let revision = leader.migrator.member().revision()?.0;
+        let create = WatchCreateRequest {
+            key: "\0".into(),
+            range_end: "\0".into(),
+            // Not from the next one: a watch from exactly the compacted revision lacks its deletions, in older etcds.
+            start_revision: revision,
+            fragment: framing != Framing::Whole,
+            ..WatchCreateRequest::default()
+        };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let (requests, further) = mpsc::unbounded();
         let request = connection.request(Request::new(stream::iter([create]).chain(further)));
         let mut client = WatchClient::new(connection.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let responses = within(Deadline::after(CALL_TIMEOUT), client.watch(request).boxed()).await?.into_inner();
         leader.progress.lock().watched_endpoint = connection.endpoint.to_string();
-        let batch = Events { after_revision: revision, events: Vec::new(), revision };
-        let partial = Partial { revision, ..Partial::default() };
-        Ok(Self { leader, connection, responses, _requests: requests, batch, batch_bytes: 0, partial })
+        Ok(Self {
+            leader,
+            connection,
+            responses,
+            requests,
+            framing,
+            unread: VecDeque::new(),
+            is_fragment: false,
+            batch: Events { after_revision: revision, events: Vec::new(), revision },
+            batch_bytes: 0,
+            partial: Partial { revision, ..Partial::default() },
+        })
+    }
+
+    /// Proposes what was received. Returns the stream to go on with, which is a new one if the framing must change.
+    async fn advance(mut self, received: Result<(), MigrationError>) -> Result<Self, MigrationError> {
+        let framing = match (received, self.framing) {
+            // The code of this member's gRPC library for a message that is too large.
+            (Err(MigrationError::Source(status)), Framing::Whole) if status.code() == Code::OutOfRange => {
+                let newest = self.leader.source.revision(Deadline::after(CALL_TIMEOUT)).await?;
+                // The cluster's own last revision may be the large one, and a new watch repeats it.
+                Framing::Fragments { until: newest.max(self.batch.after_revision + 1) }
+            }
+            (Err(error), _) => return Err(error),
+            (Ok(()), framing) => {
+                self.propose().await?;
+                match framing {
+                    Framing::Fragments { until } if self.batch.after_revision >= until => Framing::Whole,
+                    _ => return Ok(self),
+                }
+            }
+        };
+        let leader = self.leader;
+        drop(self);
+        Box::pin(Self::open(leader, framing)).await
     }
 
     /// Waits until the batch has a revision, and adds those that have arrived too. May be canceled.
     async fn receive(&mut self) -> Result<(), MigrationError> {
+        self.fill_batch()?;
         while self.batch.revision == self.batch.after_revision {
             let response = self.next_response().await?;
             self.add(response)?;
@@ -115,26 +177,36 @@ impl<'a> EventStream<'a> {
     }
 
     async fn next_response(&mut self) -> Result<Option<WatchResponse>, MigrationError> {
-        let (source, connection, revision) = (&self.leader.source, &self.connection, self.batch.revision);
-        let timeout = MISS_TIMEOUTS[self.leader.misses.lock().of(revision + 1)];
-        let overdue = async {
-            loop {
-                rt::sleep(SILENCE).await;
-                if source.probe(connection, Deadline::after(PROBE_TIMEOUT)).await?.revision > revision {
-                    rt::sleep(timeout).await;
-                    return Ok::<_, MigrationError>(());
+        let timeout = MISS_TIMEOUTS[self.leader.misses.lock().of(self.batch.revision + 1)];
+        let mut overdue_since = None;
+        loop {
+            let overdue = wait_overdue(&self.leader.source, &self.connection, self.batch.revision, timeout);
+            tokio::select! {
+                biased;
+                response = self.responses.message() => {
+                    let response = response?;
+                    // Responses are in order, so the watch has nothing more to send.
+                    let is_idle = overdue_since.is_some() && response.as_ref().is_some_and(is_progress);
+                    return if is_idle { Err(self.record_miss()) } else { Ok(response) };
                 }
+                overdue = overdue => overdue?,
             }
-        };
-        tokio::select! {
-            biased;
-            response = self.responses.message() => return Ok(response?),
-            overdue = overdue => overdue?,
+            if rt::elapsed_since(*overdue_since.get_or_insert_with(rt::now)) >= BUSY_TIMEOUT {
+                return Err(match self.framing {
+                    Framing::Whole => self.record_miss(),
+                    // Another watch would repeat that work.
+                    Framing::Fragments { .. } => MigrationError::Gap("the source's watch is too slow".to_owned()),
+                });
+            }
+            // Each time, because etcd ignores the request while the watch reads history.
+            let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
+            let _has_ended = self.requests.unbounded_send(WatchRequest { request_union: Some(progress) });
         }
-        Err(self.record_miss())
     }
 
+    /// All events of the last response must have been read.
     fn add(&mut self, response: Option<WatchResponse>) -> Result<(), MigrationError> {
+        assert!(self.unread.is_empty(), "a batch that has space has taken all events");
         let response = response.ok_or_else(|| Status::unavailable("the watch has ended"))?;
         self.connection.check_cluster(response.header)?;
         if response.compact_revision > 0 {
@@ -146,7 +218,14 @@ impl<'a> EventStream<'a> {
         if response.canceled {
             return Err(Status::unavailable(format!("the watch was canceled: {}", response.cancel_reason)).into());
         }
-        for event in response.events {
+        self.unread = response.events.into();
+        self.is_fragment = response.fragment;
+        self.fill_batch()
+    }
+
+    /// Takes the unread events, until the batch is full.
+    fn fill_batch(&mut self) -> Result<(), MigrationError> {
+        while let Some(event) = self.unread.pop_front() {
             let kv = event.kv.as_ref().filter(|kv| !kv.key.is_empty());
             let kv = kv.ok_or_else(|| Status::unavailable("an event has no key"))?;
             if kv.mod_revision <= self.batch.revision {
@@ -154,6 +233,10 @@ impl<'a> EventStream<'a> {
             }
             if kv.mod_revision != self.partial.revision {
                 self.complete_revision();
+                if self.batch_bytes >= BATCH_BYTES {
+                    self.unread.push_front(event);
+                    return Ok(());
+                }
                 if kv.mod_revision != self.batch.revision + 1 {
                     return Err(self.record_miss());
                 }
@@ -167,7 +250,8 @@ impl<'a> EventStream<'a> {
                 return Err(MigrationError::Gap(format!("revision {} is too large to follow", self.partial.revision)));
             }
         }
-        if !response.fragment {
+        self.unread.shrink_to_fit();
+        if !self.is_fragment {
             self.complete_revision();
         }
         Ok(())
@@ -199,6 +283,26 @@ impl<'a> EventStream<'a> {
         self.leader.record_success(Task::Events);
         Ok(())
     }
+}
+
+/// Returns when the member of `connection` has had a later revision for `timeout`. Fails if it fails a probe.
+async fn wait_overdue(
+    source: &Source,
+    connection: &Connection,
+    revision: i64,
+    timeout: Duration,
+) -> Result<(), MigrationError> {
+    loop {
+        rt::sleep(SILENCE).await;
+        if source.probe(connection, Deadline::after(PROBE_TIMEOUT)).await?.revision > revision {
+            rt::sleep(timeout).await;
+            return Ok(());
+        }
+    }
+}
+
+fn is_progress(response: &WatchResponse) -> bool {
+    response.events.is_empty() && !response.created && !response.canceled && response.compact_revision == 0
 }
 
 impl Misses {

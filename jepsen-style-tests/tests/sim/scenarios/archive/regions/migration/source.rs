@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
@@ -17,6 +17,7 @@ use holdfast_proto::v1::MigrationPhase as Phase;
 use madsim::rand::{Rng as _, thread_rng};
 use madsim::runtime::Handle;
 use madsim::time::sleep;
+use parking_lot::Mutex;
 use prost::Message as _;
 use tower::ServiceExt as _;
 
@@ -143,6 +144,33 @@ pub async fn lost_revision(trace: Trace, losses: usize) {
     .await;
 }
 
+/// The source's watch works on a response for longer than three watches wait for a lost revision.
+pub async fn busy_watch(trace: Trace) {
+    run(trace, 2, "", async |mut it| {
+        let is_busy = Arc::new(AtomicBool::new(false));
+        let (holds_back, held) = (Arc::clone(&is_busy), Arc::new(Mutex::new(Vec::new())));
+        // The answer to a later request for progress releases what was held.
+        let watches = follow_through_proxy(&mut it, move |data| {
+            let mut held = held.lock();
+            held.extend_from_slice(&data);
+            if holds_back.load(Ordering::Relaxed) { Bytes::new() } else { Bytes::from(std::mem::take(&mut *held)) }
+        })
+        .await;
+        // The watch is open once it has delivered a revision.
+        put_keys(&it.source, 10..11).await;
+        it.wait_equal().await;
+        let watches_before = watches.load(Ordering::Relaxed);
+        is_busy.store(true, Ordering::Relaxed);
+        put_keys(&it.source, 11..12).await;
+        sleep(A_WHILE * 2).await;
+        is_busy.store(false, Ordering::Relaxed);
+        it.wait_equal().await;
+        assert_eq!(watches.load(Ordering::Relaxed), watches_before);
+        it.complete().await;
+    })
+    .await;
+}
+
 /// What shows that an event is missing.
 #[derive(Clone, Copy)]
 pub enum Evidence {
@@ -176,11 +204,23 @@ pub async fn lost_event(trace: Trace, shown_by: Evidence) {
 
 /// Follows through a proxy, which removes the first `losses` events with the value [`LOST`].
 async fn follow_lossy_source(it: &mut Fixture<'_>, losses: usize) {
-    let (address, losses) = (SocketAddr::from(([10, 0, 9, 1], 2379)), Arc::new(AtomicUsize::new(losses)));
+    let losses = Arc::new(AtomicUsize::new(losses));
+    follow_through_proxy(it, move |data| lose_events(data, &losses)).await;
+}
+
+/// `change` gets the responses of watches. Returns the count of the watches.
+async fn follow_through_proxy(
+    it: &mut Fixture<'_>,
+    change: impl Fn(Bytes) -> Bytes + Clone + Send + Sync + 'static,
+) -> Arc<AtomicUsize> {
+    let address = SocketAddr::from(([10, 0, 9, 1], 2379));
     let channel = channels::change_responses(SOURCE.channel(0), move |path, data| {
-        Ok(if path.ends_with("/Watch") { lose_events(data, &losses) } else { data })
+        Ok(if path.ends_with("/Watch") { change(data) } else { data })
     });
+    let watches = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&watches);
     let handler = net::Handler::new(move |request| {
+        counted.fetch_add(usize::from(request.uri().path().ends_with("/Watch")), Ordering::Relaxed);
         let response = channel.clone().oneshot(request);
         Box::pin(async move { Ok(response.await.unwrap_or_else(tonic::Status::into_http)) })
     });
@@ -197,6 +237,7 @@ async fn follow_lossy_source(it: &mut Fixture<'_>, losses: usize) {
     proxy.spawn(net::serve(listener, handler, options, std::future::pending()));
     it.migration.source.endpoints = vec![format!("http://{address}")];
     it.follow().await;
+    watches
 }
 
 /// Each of gRPC's messages has a flag and its length before it.
@@ -240,6 +281,11 @@ fn lost_revision_under_many_seeds() {
     for losses in [1, usize::MAX] {
         under_many_seeds(move |trace| lost_revision(trace, losses));
     }
+}
+
+#[test]
+fn busy_watch_under_many_seeds() {
+    under_many_seeds(busy_watch);
 }
 
 #[test]
