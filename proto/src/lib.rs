@@ -44,7 +44,7 @@ pub mod status_text;
 #[doc(hidden)]
 pub mod text;
 
-pub use migration::is_fence_id;
+pub use migration::{authorizes_while_fenced, is_fence_id, is_version_at_least};
 pub use progress_line::ProgressLine;
 pub use roles::cluster_text;
 #[cfg(feature = "sizes")]

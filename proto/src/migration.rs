@@ -13,6 +13,17 @@ pub fn is_fence_id(id: u64) -> bool {
     id >> 32 != 0 && id & 0xffff_0000 == 0
 }
 
+/// Whether a member of etcd with this version still checks the role root under an alarm. Earlier ones let any client
+/// change users, or turn off authentication, until they restart.
+pub fn authorizes_while_fenced(version: &str) -> bool {
+    is_version_at_least(version, &[3, 5, 36])
+}
+
+/// For a version as etcd reports it. A part that is no number counts as 0.
+pub fn is_version_at_least(version: &str, oldest: &[u32]) -> bool {
+    version.split('.').map(|number| number.parse::<u32>().unwrap_or(0)).ge(oldest.iter().copied())
+}
+
 impl Replication {
     pub fn migration_phase(&self) -> MigrationPhase {
         self.migration.as_ref().map_or(MigrationPhase::None, Migration::phase)

@@ -86,10 +86,24 @@ impl Client {
     ///
     /// # Errors
     /// Rejected with [`Code::Aborted`] if the attempt was undone, and the source decides again. After
-    /// [`Error::OutcomeUnknown`], the cluster completes or undoes it by itself: read the status.
+    /// [`Error::OutcomeUnknown`], the cluster completes or undoes it by itself: read the status. An etcd with
+    /// authentication and a member before 3.5.36 is rejected: see [`Self::cut_over_from_isolated_source`].
     pub async fn cut_over(&self) -> Result<MigrationStatus, Error> {
+        self.request_cutover(CutoverRequest::default()).await
+    }
+
+    /// Like [`Self::cut_over`], for a source that only this cluster can reach until it is stopped. While an etcd before
+    /// 3.5.36 is fenced, any of its clients can turn off its authentication.
+    ///
+    /// # Errors
+    /// As for [`Self::cut_over`], but no version is rejected.
+    pub async fn cut_over_from_isolated_source(&self) -> Result<MigrationStatus, Error> {
+        self.request_cutover(CutoverRequest { is_source_isolated: true }).await
+    }
+
+    async fn request_cutover(&self, request: CutoverRequest) -> Result<MigrationStatus, Error> {
         let send = |channel, request| async move { MigrationClient::new(channel).cutover(request).await };
-        self.unary(phase_change(), CutoverRequest {}, send).await.map_err(|error| match error {
+        self.unary(phase_change(), request, send).await.map_err(|error| match error {
             Error::OutcomeUnknown { code: code @ Code::Aborted, message } => Error::Rejected { code, message },
             other => other,
         })

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_client::proto::authorizes_while_fenced;
 use holdfast_client::{AttachedKeys, Client, Delete, Options, Put};
 use holdfast_jepsen::testbed::process::{
     End, Load, ProcessClusterSpec, Rule, WAIT_TIMEOUT, command, holdfastctl_bin, until,
@@ -40,6 +41,22 @@ async fn users_of(client: &Client) -> String {
     )
 }
 
+/// A version that lets ann act as root while it is fenced needs the operator's word that she cannot reach it.
+async fn cut_over_without_opening_etcd(migration: &Migration) {
+    let (root, ann) = (migration.at_source("root"), migration.at_source("ann"));
+    let version = root.status(&migration.source.endpoint(0)).await.unwrap().version;
+    if authorizes_while_fenced(&version) {
+        migration.cut_over();
+        expect_error(ann.role_add("of-ann").await, DENIED);
+    } else {
+        expect(&migration.ctl("migrate cutover --yes"), 1, &[version.as_str(), "--etcd-is-isolated"]);
+        assert_eq!(root.alarms().await.unwrap().alarms, []);
+        expect_error(ann.role_add("of-ann").await, DENIED);
+        expect(&migration.ctl("migrate cutover --yes --etcd-is-isolated"), 0, &[]);
+        ann.role_add("of-ann").await.expect("the reason for the rejection");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn cutover_keeps_history_users_watches_and_locks_and_fences_etcd() {
     if !has_etcd() {
@@ -62,8 +79,9 @@ async fn cutover_keeps_history_users_watches_and_locks_and_fences_etcd() {
     let load = Load::start_with_clients(vec![ann.clone(), ann.clone()], ann.clone(), "app/load/", 16);
     load.wait_writes(20).await;
     expect(&migration.ctl("migrate verify"), 0, &["equal"]);
+    cut_over_without_opening_etcd(&migration).await;
     // The second run finds that all is done.
-    (0..2).for_each(|_| migration.cut_over());
+    migration.cut_over();
     load.wait_writes(20).await;
     let written = load.stop().await.check(&ann, "app/load/").await;
     assert_eq!((written.failed, written.unknown), (0, 0));

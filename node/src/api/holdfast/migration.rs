@@ -164,8 +164,9 @@ impl Migration for MigrationService {
     }
 
     async fn cutover(&self, request: Request<CutoverRequest>) -> Result<Response<MigrationStatus>, Status> {
-        let answer =
-            async |_, call: CallContext| self.change(&call, self.context.migrator().cut_over(call.deadline)).await;
+        let answer = async |request: CutoverRequest, call: CallContext| {
+            self.change(&call, self.context.migrator().cut_over(request, call.deadline)).await
+        };
         self.cutover.unary(request, answer).await
     }
 

@@ -7,9 +7,10 @@ use std::time::Duration;
 use holdfast_base::rt;
 use holdfast_base::types::{FeatureLevel, Revision};
 use holdfast_proto::etcdserverpb::{AuthUserListRequest, StatusRequest};
+use holdfast_proto::is_version_at_least;
 use holdfast_proto::log::Migration;
 use holdfast_proto::log::migration_change::{Change, Start, Step};
-use holdfast_proto::v1::{GetPolicyRequest, MigrationPhase as Phase, MigrationSource, MigrationStatus, SourceLogin};
+use holdfast_proto::v1::{CutoverRequest, MigrationPhase as Phase, MigrationSource, MigrationStatus, SourceLogin};
 use tonic::Code;
 
 use super::source::Source;
@@ -116,16 +117,11 @@ impl Migrator {
             );
         }
         let version = connection.call(StatusRequest {}, deadline).await?.version;
-        if version.split('.').map(|number| number.parse().unwrap_or(0)).lt(OLDEST_ETCD) {
+        if !is_version_at_least(&version, &OLDEST_ETCD) {
             return rejected(format!("the source has version {version}; upgrade it to etcd 3.4 or newer"));
         }
-        if !source.settings.prefix.is_empty() {
-            match connection.call(GetPolicyRequest::default(), deadline).await {
-                Err(status) if status.code() == Code::Unimplemented => {
-                    return rejected("etcd cannot fence a prefix; move all its keys, and split the cluster afterwards");
-                }
-                policy => drop(policy?),
-            }
+        if !source.settings.prefix.is_empty() && !source.is_holdfast(deadline).await? {
+            return rejected("etcd cannot fence a prefix; move all its keys, and split the cluster afterwards");
         }
         if is_first {
             fence::check_unfenced(source, deadline).await?;
@@ -134,7 +130,7 @@ impl Migrator {
     }
 
     /// Makes one attempt, or waits for the present one.
-    pub async fn cut_over(&self, deadline: Deadline) -> Result<(), MigrationError> {
+    pub async fn cut_over(&self, request: CutoverRequest, deadline: Deadline) -> Result<(), MigrationError> {
         let row = self.row();
         match row.phase() {
             Phase::Following => {
@@ -143,7 +139,11 @@ impl Migrator {
                     return rejected("no comparison from the last ten minutes; run `holdfastctl migrate verify`");
                 }
                 self.check_alarms()?;
-                fence::check_obstacles(&self.source().await?, &row, deadline).await?;
+                let source = self.source().await?;
+                fence::check_obstacles(&source, &row, deadline).await?;
+                if !request.is_source_isolated {
+                    fence::check_authorization_stays(&source, deadline).await?;
+                }
                 self.propose(row.generation, Change::CutOver(Step {})).await?;
             }
             Phase::CuttingOver => {}

@@ -5,16 +5,23 @@
 //! cannot lift that of the next.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use holdfast_base::env::mutant_active;
+use holdfast_base::rt;
 use holdfast_proto::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use holdfast_proto::etcdserverpb::request_op::Request as Operation;
-use holdfast_proto::etcdserverpb::{AlarmRequest, AlarmType, Compare, DeleteRangeRequest, RequestOp, TxnRequest};
+use holdfast_proto::etcdserverpb::{
+    AlarmRequest, AlarmType, Compare, DeleteRangeRequest, Member as SourceMember, MemberListRequest, RequestOp,
+    StatusRequest, StatusResponse, TxnRequest,
+};
 use holdfast_proto::log::Migration;
 use holdfast_proto::v1::switch::Feature;
 use holdfast_proto::v1::{GetPolicyRequest, SetSwitchRequest, Switch, Tenant, tenant};
+use holdfast_proto::{authorizes_while_fenced, is_version_at_least};
 use tonic::Status;
 
 use super::MigrationError;
@@ -23,6 +30,8 @@ use crate::member::{Deadline, Member, RequestError};
 
 /// As the source demands of a switch.
 const REASON_BYTES_MAX: usize = 512;
+/// For the version of one member. Includes a connection and a login.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether the source has rejected a write with a fence. Also true for a real alarm.
 pub(super) fn is_rejection(status: &Status) -> bool {
@@ -121,6 +130,42 @@ pub(super) async fn check_obstacles(
     Ok(())
 }
 
+/// Fails if the fence may let the source's clients act as root. etcd has no other way to stop writes, those of root and
+/// of expiring leases included.
+pub(super) async fn check_authorization_stays(source: &Arc<Source>, deadline: Deadline) -> Result<(), MigrationError> {
+    if source.is_holdfast(deadline).await? || !source.has_authentication(deadline).await? {
+        return Ok(());
+    }
+    let members = source.read(MemberListRequest { linearizable: true }, deadline).await?.members;
+    let statuses = join_all(source.settings.endpoints.iter().map(|endpoint| status_at(source, endpoint))).await;
+    let statuses: Vec<_> = statuses.into_iter().flatten().collect();
+    let Some(member) = describe_open_member(&members, &statuses) else { return Ok(()) };
+    Err(MigrationError::Rejected(format!(
+        "the fence lets any client of an etcd before 3.5.36 turn off authentication: {member}. Or let only this \
+         cluster reach etcd's client ports, and add --etcd-is-isolated; see docs/start/migrate.md#etcd-before-3536"
+    )))
+}
+
+async fn status_at(source: &Source, endpoint: &str) -> Option<StatusResponse> {
+    let connection = rt::timeout(STATUS_TIMEOUT, source.connect_to(endpoint)).await.ok()?.ok()?;
+    connection.call(StatusRequest {}, Deadline::after(STATUS_TIMEOUT)).await.ok()
+}
+
+/// Each member applies the alarm by itself, also one that is down now.
+fn describe_open_member(members: &[SourceMember], statuses: &[StatusResponse]) -> Option<String> {
+    // The storage version follows that of the oldest member.
+    if statuses.iter().any(|status| is_version_at_least(&status.storage_version, &[3, 6])) {
+        return None;
+    }
+    if let Some(status) = statuses.iter().find(|status| !authorizes_while_fenced(&status.version)) {
+        let id = status.header.unwrap_or_default().member_id;
+        return Some(format!("member {id:x} has version {}; upgrade etcd", status.version));
+    }
+    let has_answered = |id| statuses.iter().any(|status| status.header.unwrap_or_default().member_id == id);
+    let id = members.iter().find(|member| !has_answered(member.id))?.id;
+    Some(format!("member {id:x} has not reported its version; start it, and give its URL in --from"))
+}
+
 /// Afterwards the source executes no write. It is only a side effect of etcd's alarm, so a write is tried.
 pub(super) async fn raise(source: &Arc<Source>, row: &Migration, deadline: Deadline) -> Result<(), MigrationError> {
     set(source, row.fence_id, true, deadline).await?;
@@ -140,5 +185,36 @@ pub(super) async fn raise(source: &Arc<Source>, row: &Migration, deadline: Deadl
         Ok(_) => Err(MigrationError::Rejected("the source accepts writes in spite of the fence".to_owned())),
         Err(error) if error.answer().is_some_and(is_rejection) => checked,
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::etcdserverpb::ResponseHeader;
+
+    use super::*;
+
+    /// The versions of the first members of three.
+    fn describe(versions: &[&str], storage_version: &str) -> Option<String> {
+        let members = [1, 2, 3].map(|id| SourceMember { id, ..SourceMember::default() });
+        let status = |(version, member_id): (&&str, u64)| StatusResponse {
+            header: Some(ResponseHeader { member_id, ..ResponseHeader::default() }),
+            version: (*version).to_owned(),
+            storage_version: storage_version.to_owned(),
+            ..StatusResponse::default()
+        };
+        describe_open_member(&members, &Vec::from_iter(versions.iter().zip(1..).map(status)))
+    }
+
+    #[test]
+    fn every_member_must_be_known_to_authorize_while_fenced() {
+        assert_eq!(describe(&["3.5.36", "3.5.100", "3.6.0"], ""), None);
+        assert_eq!(describe(&["3.6.0"], "3.6.0"), None);
+        for old in ["3.4.45", "3.5.4", "3.5.35", "3.5.36-rc.0", "unknown"] {
+            let text = describe(&["3.5.36", old, "3.5.36"], "").unwrap();
+            assert!(text.starts_with(&format!("member 2 has version {old};")), "{text}");
+        }
+        assert!(describe(&["3.6.0", "3.6.0"], "3.5.0").unwrap().starts_with("member 3 has not reported"));
+        assert!(describe(&[], "").unwrap().starts_with("member 1 has not reported"));
     }
 }

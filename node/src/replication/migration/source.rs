@@ -16,6 +16,7 @@ use holdfast_base::env::mutant_active;
 use holdfast_base::rt;
 use holdfast_base::tls::{self, PeerTls};
 use holdfast_proto::etcdserverpb::auth_client::AuthClient;
+use holdfast_proto::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -34,7 +35,7 @@ use super::{MigrationError, read_state};
 use crate::member::{Deadline, Member, RequestError, with_timeout};
 use crate::net::{self, Channel, Dialer, NotConnected, Traffic};
 
-pub(super) const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Includes the hash of a password.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// For the first attempt of a read, which leaves time for another member.
@@ -93,6 +94,7 @@ calls! {
     LeaseClient.lease_revoke(pb::LeaseRevokeRequest) -> pb::LeaseRevokeResponse;
     LeaseClient.lease_time_to_live(pb::LeaseTimeToLiveRequest) -> pb::LeaseTimeToLiveResponse;
     LeaseClient.lease_leases(pb::LeaseLeasesRequest) -> pb::LeaseLeasesResponse;
+    ClusterClient.member_list(pb::MemberListRequest) -> pb::MemberListResponse;
     MaintenanceClient.alarm(pb::AlarmRequest) -> pb::AlarmResponse;
     MaintenanceClient.status(pb::StatusRequest) -> pb::StatusResponse;
     AuthClient.authenticate(pb::AuthenticateRequest) -> pb::AuthenticateResponse;
@@ -305,7 +307,7 @@ impl Source {
         Err(other_error.unwrap_or_else(|| Unreachable { causes: causes.join("; "), are_ports_closed }.into()))
     }
 
-    async fn connect_to(&self, endpoint: &str) -> Result<Connection, MigrationError> {
+    pub async fn connect_to(&self, endpoint: &str) -> Result<Connection, MigrationError> {
         let (channel, deadline) =
             (net::connect_for(Traffic::Source, endpoint, &self.dialer)?, Deadline::after(CONNECT_TIMEOUT));
         let (endpoint, cluster_id, needs_probe) = (endpoint.into(), self.cluster_id, Arc::default());
@@ -399,6 +401,13 @@ impl Source {
     /// The source has acknowledged no later one before this call.
     pub async fn revision(self: &Arc<Self>, deadline: Deadline) -> Result<i64, MigrationError> {
         Ok(self.read_with(deadline, |connection, by| async move { self.probe(&connection, by).await }).await?.revision)
+    }
+
+    pub async fn is_holdfast(self: &Arc<Self>, deadline: Deadline) -> Result<bool, MigrationError> {
+        match self.read(v1::GetPolicyRequest::default(), deadline).await {
+            Err(error) if error.answer().is_some_and(|it| it.code() == Code::Unimplemented) => Ok(false),
+            policy => policy.map(|_| true),
+        }
     }
 
     async fn repeat<T, F: Future<Output = Result<T, MigrationError>>>(

@@ -158,7 +158,7 @@ func (r *round) cutOver() {
 		command, end := context.WithCancel(context.Background())
 		go func() {
 			defer end()
-			r.migrate("cutover", "--yes")
+			r.migrate("cutover", "--yes", "--etcd-is-isolated")
 		}()
 		r.awaitFence(command)
 		// From 1 ms to 256 ms, because the duration of a cut-over depends on the machine.

@@ -157,7 +157,7 @@ impl Migration {
     }
 
     pub async fn cut_over(&self) -> Result<MigrationStatus, Status> {
-        call(self.client().cutover(CutoverRequest {})).await
+        call(self.client().cutover(CutoverRequest::default())).await
     }
 
     pub async fn abort(&self) -> Result<MigrationStatus, Status> {

@@ -21,6 +21,15 @@ const ATTEMPTS_MAX: u32 = 5;
 
 #[derive(Debug, Args)]
 pub(crate) struct CutoverArgs {
+    /// Confirm that only this cluster can reach etcd's client ports; needed before etcd 3.5.36, with authentication
+    #[arg(long)]
+    etcd_is_isolated: bool,
+    #[command(flatten)]
+    step: StepArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct StepArgs {
     /// Go on without a confirmation, even if other clients use etcd
     #[arg(long)]
     yes: bool,
@@ -29,11 +38,11 @@ pub(crate) struct CutoverArgs {
 }
 
 pub(super) async fn cutover(session: &Session, args: &CutoverArgs) -> Result<(), Failure> {
-    let (client, retry) = (&session.client, args.retry);
+    let (client, retry) = (&session.client, args.step.retry);
     let mut status = retry.run(client, "cut-over", async || client.migration_status().await).await?;
     if status.phase() == MigrationPhase::Following {
         let clients = retry.run(client, "cut-over", async || client.migration_source_clients().await).await?;
-        if !accept_clients(&clients, args.yes) {
+        if !accept_clients(&clients, args.step.yes) {
             return Err(Failure::error(
                 "cut-over not confirmed, nothing changed; move these clients to this cluster, or repeat with --yes",
             ));
@@ -48,7 +57,7 @@ pub(super) async fn cutover(session: &Session, args: &CutoverArgs) -> Result<(),
             _ = interruptions.next() => return Err(Failure::interrupted(
                 "interrupted. The cluster completes or undoes the cut-over by itself: `migrate status` shows which",
             )),
-            status = make_attempts(client, retry) => status?,
+            status = make_attempts(client, args) => status?,
         };
     }
     if !has_moved(&status) {
@@ -58,7 +67,7 @@ pub(super) async fn cutover(session: &Session, args: &CutoverArgs) -> Result<(),
 }
 
 /// A client that still renews a lease at the source would lose it, and not notice.
-pub(super) async fn finish(client: &Client, args: &CutoverArgs) -> Result<MigrationStatus, Failure> {
+pub(super) async fn finish(client: &Client, args: &StepArgs) -> Result<MigrationStatus, Failure> {
     let status = args.retry.run(client, "finish", async || client.migration_status().await).await?;
     if status.phase() == MigrationPhase::Moved && !args.yes {
         let clients = args.retry.run(client, "finish", async || client.migration_source_clients().await).await?;
@@ -89,10 +98,15 @@ pub(super) fn needs_confirmation(clients: &[SourceClients]) -> bool {
 }
 
 /// Returns when the cluster decides.
-async fn make_attempts(client: &Client, retry: RetryArgs) -> Result<MigrationStatus, Failure> {
+async fn make_attempts(client: &Client, args: &CutoverArgs) -> Result<MigrationStatus, Failure> {
+    let retry = args.step.retry;
     let mut attempt = 1;
     loop {
-        let error = match client.cut_over().await {
+        let outcome = match args.etcd_is_isolated {
+            true => client.cut_over_from_isolated_source().await,
+            false => client.cut_over().await,
+        };
+        let error = match outcome {
             Ok(status) => return Ok(status),
             Err(error) => error,
         };

@@ -58,7 +58,7 @@ pub(crate) enum MigrateCommand {
     #[command(after_help = ABORT_HELP)]
     Abort(RetryArgs),
     /// After the cut-over: confirms that no client uses etcd; leases that are renewed only there then expire
-    Finish(cutover::CutoverArgs),
+    Finish(cutover::StepArgs),
 }
 
 #[derive(Clone, Copy, Debug, Args)]

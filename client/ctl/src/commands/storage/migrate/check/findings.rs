@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use holdfast_client::proto::authorizes_while_fenced;
 use holdfast_client::proto::v1::MigrationPhase;
 use holdfast_proto::text::parse_duration;
 
@@ -52,6 +53,7 @@ pub(super) fn find(source: &SourceFacts, target: Result<&TargetFacts, &str>) -> 
     findings.check_members();
     findings.check_state();
     findings.check_access();
+    findings.check_fence();
     findings.check_compaction();
     findings.check_limits(target.ok());
     findings.check_hidden_settings();
@@ -171,6 +173,21 @@ impl Findings<'_> {
             self.warn(
                 "passwords",
                 "etcd 3.4 does not show that a password has changed: change none until the cut-over",
+            );
+        }
+    }
+
+    /// No obstacle to the start: etcd can be upgraded while it is followed, and isolated only without clients.
+    fn check_fence(&mut self) {
+        let source = self.source;
+        let mut versions = source.endpoints.iter().filter_map(|(_, status)| Some(&status.as_ref().ok()?.version));
+        if let Some(version) = versions.find(|version| source.has_auth && !authorizes_while_fenced(version)) {
+            self.warn(
+                "cut-over",
+                format!(
+                    "it will be rejected, because any client of a fenced etcd {version} can turn off authentication; \
+                     upgrade to 3.5.36 or newer, or see docs/start/migrate.md#etcd-before-3536"
+                ),
             );
         }
     }

@@ -71,6 +71,17 @@ fn only_real_obstacles_prevent_the_move() {
 }
 
 #[test]
+fn old_member_with_authentication_is_reported_before_the_cutover() {
+    let about_cutover = |has_auth, version: &str| {
+        let status = |version: &str| answer(7, 1).map(|it| StatusResponse { version: version.to_owned(), ..it });
+        let endpoints = vec![("http://e1".into(), status("3.5.36")), ("http://e2".into(), status(version))];
+        about("cut-over", &SourceFacts { endpoints, has_auth, ..etcd("") }, &empty())
+    };
+    assert!(about_cutover(true, "3.5.35").starts_with("Warning: it will be rejected"));
+    assert_eq!([about_cutover(false, "3.5.35"), about_cutover(true, "3.6.0")], ["", ""]);
+}
+
+#[test]
 fn retention_is_compared_with_the_copy_time() {
     let is_short = |source: &SourceFacts| !about("retention", source, &empty()).is_empty();
     let cases = [
