@@ -8,6 +8,7 @@ use holdfast_proto::v1::{ArchiveInspection, ArchiveListing, DrillReport, Restora
 
 use super::error::split_damage;
 use super::objects::{BASES, DRILLS, ENDS, EPOCHS, FILES, LOG, PROBES, PRUNED, SECONDARIES, numbers_in};
+use super::signals::{RESUMED, SIGNALS};
 use super::{Archive, ArchiveError, Base, ObjectInfo};
 
 /// The newest records of the log's end that are tried, until one is whole.
@@ -84,8 +85,10 @@ impl Catalog {
                 catalog.drills.push(object);
             } else if log_end_in(key).is_some() {
                 catalog.ends.push(object);
-            } else if numbers_in::<1>(key, PROBES).is_some() {
+            } else if [PROBES, RESUMED].iter().any(|dir| numbers_in::<1>(key, dir).is_some()) {
                 catalog.probes.push(object);
+            } else if numbers_in::<1>(key, SIGNALS).is_some() {
+                // Retention keeps them, because readers count them from 0.
             } else if numbers_in::<2>(key, EPOCHS).is_some() || numbers_in::<1>(key, EPOCHS).is_some() {
                 catalog.epochs.push(object);
             } else if numbers_in::<2>(key, SECONDARIES).is_some() {

@@ -12,6 +12,7 @@
 //!   do so at once. A hash chain over the entries proves that segments belong together.
 //! - With a key, all objects are encrypted and authenticated (`encryption/`).
 //! - A secondary cluster reads the log as it grows (`tail.rs`), and finds the next primary in `epochs/`.
+//! - Readers poll for `signals.rs`, because listings cost twelve times as much.
 //! - A restore that continues in the same store marks the timelines that it replaces (`epochs/lineage.rs`).
 //! - Only `archiver/` needs a running member. It decides who uploads what, and when.
 //!
@@ -31,12 +32,15 @@ mod replay;
 mod restore;
 mod retention;
 mod segment;
+mod signals;
 mod state_hash;
 mod store;
 mod tail;
 #[cfg(all(test, not(madsim)))]
 mod tests;
 mod verify;
+
+use std::time::Duration;
 
 pub use archiver::{ArchiveSettings, Archiver, ArchiverDeps, Scratch};
 pub use base::{Base, BaseSource};
@@ -50,6 +54,7 @@ pub use replay::{Stop, write_effects};
 pub use restore::{Restored, Workspace};
 pub use retention::Retention;
 pub use segment::{SEGMENT_BYTES, Segment, start_of_chain, unix_ms_of};
+pub use signals::SignalReader;
 pub use state_hash::{KeysHash, hash_keys};
 #[cfg(not(madsim))]
 pub use store::RemoteStores;
@@ -60,8 +65,10 @@ pub use store::{
 pub use tail::{LogTail, SourceEnd};
 pub use verify::Verified;
 
-/// Time between two records of the log's end.
-pub const LOG_END_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
+/// Time between two records of the log's end, unless the log is quiet.
+pub const LOG_END_INTERVAL: Duration = Duration::from_secs(5);
+/// The same for a quiet log that a secondary follows. It is in the lag that the secondary shows.
+const FOLLOWED_LOG_END_INTERVAL: Duration = Duration::from_secs(15);
 /// Times that are further ahead of this machine's clock come from a wrong one.
 const FUTURE_MS_MAX: u64 = 60_000;
 

@@ -3,6 +3,8 @@
 //! A day has over 100,000 segments, so a listing begins at the newest one that is known. Only if that leaves entries
 //! out does it begin further back: a segment's key sorts by its first entry, and another member may have uploaded a
 //! longer one.
+//!
+//! A reader that polls for good is *paced*: it lists once in each poll, and waits for a signal while the log is quiet.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -16,7 +18,11 @@ use super::catalog::{ENDS_READ_MAX, log_end_in};
 use super::error::split_damage;
 use super::objects::{ENDS, LOG};
 use super::segment::is_fork;
-use super::{Archive, ArchiveError, Catalog, SEGMENT_BYTES, Segment, SegmentEntry, is_future};
+use super::signals::{LISTING_INTERVAL_MAX, QUIET_TIME};
+use super::{
+    Archive, ArchiveError, Catalog, FOLLOWED_LOG_END_INTERVAL, LOG_END_INTERVAL, SEGMENT_BYTES, Segment, SegmentEntry,
+    is_future,
+};
 
 /// Entries before the position at which the listings of a search begin.
 const SEARCH_DISTANCES: [u64; 3] = [1 << 8, 1 << 16, u64::MAX];
@@ -24,6 +30,8 @@ const SEARCH_DISTANCES: [u64; 3] = [1 << 8, 1 << 16, u64::MAX];
 const SEARCH_BACKOFF: rt::Backoff = rt::Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 /// Segments that are fetched at once, unless they are large.
 const FETCHED_MAX: usize = 12;
+/// Between two listings of a paced reader. A little less than the time between two segments.
+const LISTING_INTERVAL_MIN: Duration = Duration::from_millis(400);
 
 pub struct LogTail {
     archive: Archive,
@@ -37,6 +45,10 @@ pub struct LogTail {
     damage: Option<String>,
     search: rt::Backoff,
     end: SourceEnd,
+    is_paced: bool,
+    listed_at: Option<rt::Instant>,
+    /// When a listing last had a new segment, or a signal announced one.
+    grown_at: rt::Instant,
 }
 
 /// How far the archive reaches.
@@ -53,7 +65,39 @@ pub struct SourceEnd {
 impl LogTail {
     pub fn new(archive: Archive) -> Self {
         let (listed, fetched, passed, damaged, damage, end) = Default::default();
-        Self { archive, listed, fetched, passed, damaged, damage, search: SEARCH_BACKOFF, end }
+        let (search, grown_at) = (SEARCH_BACKOFF, rt::now());
+        Self {
+            archive,
+            listed,
+            fetched,
+            passed,
+            damaged,
+            damage,
+            search,
+            end,
+            is_paced: false,
+            listed_at: None,
+            grown_at,
+        }
+    }
+
+    /// Only for a log whose cluster writes signals.
+    pub fn set_paced(&mut self, is_paced: bool) {
+        self.is_paced = is_paced;
+    }
+
+    fn is_quiet(&self) -> bool {
+        self.is_paced && rt::elapsed_since(self.grown_at) >= QUIET_TIME
+    }
+
+    /// The time between two records of the log's end.
+    pub fn end_interval(&self) -> Duration {
+        if self.is_quiet() { FOLLOWED_LOG_END_INTERVAL } else { LOG_END_INTERVAL }
+    }
+
+    /// Whether a paced reader has found a new segment within this time.
+    pub fn has_grown_within(&self, time: Duration) -> bool {
+        self.is_paced && rt::elapsed_since(self.grown_at) < time
     }
 
     pub fn archive(&self) -> &Archive {
@@ -145,7 +189,12 @@ impl LogTail {
     }
 
     async fn list_after(&mut self, index: u64) -> Result<(), ArchiveError> {
+        if !self.is_listing_due(index).await? {
+            return Ok(());
+        }
+        let started = rt::now();
         self.list_new().await?;
+        self.listed_at = Some(started);
         if self.reaches(index) || !self.search.is_due() {
             return Ok(());
         }
@@ -161,6 +210,21 @@ impl LogTail {
         Ok(())
     }
 
+    async fn is_listing_due(&mut self, index: u64) -> Result<bool, ArchiveError> {
+        let age = self.listed_at.filter(|_| self.is_paced && self.reaches(index)).map(rt::elapsed_since);
+        match age {
+            Some(age) if age < LISTING_INTERVAL_MIN => Ok(false),
+            Some(age) if age < LISTING_INTERVAL_MAX && self.is_quiet() => {
+                let has_resumed = self.archive.has_resumed(index).await?;
+                if has_resumed {
+                    self.grown_at = rt::now();
+                }
+                Ok(has_resumed)
+            }
+            _ => Ok(true),
+        }
+    }
+
     /// Whether the listing has the entry after `index`, or shows that the log ends there.
     fn reaches(&self, index: u64) -> bool {
         let is_end = self.last_index() == index && !self.listed.segments.is_empty();
@@ -170,6 +234,9 @@ impl LogTail {
     async fn list_new(&mut self) -> Result<(), ArchiveError> {
         let Some(newest) = self.listed.segments.last().map(|entry| entry.first) else { return Ok(()) };
         let new = Catalog::sort(self.archive.list_from(LOG, &[newest]).await?).segments;
+        if new.iter().map(|entry| entry.last).max() > Some(self.listed.last_index()) {
+            self.grown_at = rt::now();
+        }
         if !new.is_empty() {
             self.listed.segments.retain(|entry| entry.first < newest);
             self.listed.segments.extend(new);

@@ -19,10 +19,12 @@ use holdfast_store::wal::RawEntry;
 use super::follower::{Next, Source};
 use super::{PROPOSAL_TIMEOUT, ReplicationError, Replicator, STORE_TIMEOUT, within};
 use crate::apply::entry::{self, KIND_BATCH};
-use crate::archive::{ArchiveError, LogTail, Progress, SourceEnd, Stop, hash_keys, is_future, unix_ms_of};
+use crate::archive::{
+    ArchiveError, LogTail, Progress, SignalReader, SourceEnd, Stop, hash_keys, is_future, unix_ms_of,
+};
 use crate::member::Deadline;
 
-/// Between two listings of the records of epochs and of the log's end.
+/// Between two checks for a record of an epoch, and for an expected record of the log's end.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Of the entries in one command, as in a batch of the primary. A larger entry gets its own.
 const FOLLOW_BYTES_MAX: usize = 512 * 1024;
@@ -36,6 +38,11 @@ pub(super) struct ArchiveSource<'a> {
     /// A promotion that ends the epoch.
     next_epoch: Option<Epoch>,
     checked_at: Option<rt::Instant>,
+    /// Of the primary's timeline.
+    signals: SignalReader,
+    /// Until then no new record of the log's end is expected.
+    end_due_at: Option<rt::Instant>,
+    is_paced: bool,
     /// The restored cluster that has taken the primary's place.
     replacement: Option<ClusterReplacement>,
     /// Otherwise it reads on where a forced promotion has left the history.
@@ -44,7 +51,23 @@ pub(super) struct ArchiveSource<'a> {
 
 impl<'a> ArchiveSource<'a> {
     pub fn new(replicator: &'a Replicator) -> Self {
-        Self { replicator, reader: None, next_epoch: None, checked_at: None, replacement: None, follows_forks: true }
+        Self {
+            replicator,
+            reader: None,
+            next_epoch: None,
+            checked_at: None,
+            signals: SignalReader::default(),
+            end_due_at: None,
+            is_paced: false,
+            replacement: None,
+            follows_forks: true,
+        }
+    }
+
+    /// For a caller that polls for good. It saves requests, and a call may miss what was stored a moment ago.
+    #[must_use]
+    pub fn paced(self) -> Self {
+        Self { is_paced: true, ..self }
     }
 
     #[must_use]
@@ -60,6 +83,19 @@ impl<'a> ArchiveSource<'a> {
         let Some((_, tail)) = &mut self.reader else { return Ok(0) };
         tail.find_end(row.index(), 0).await?;
         Ok(tail.end().unix_ms.max(tail.end().written_unix_ms))
+    }
+
+    async fn check_epochs(&mut self, row: &Replication) -> Result<(), ArchiveError> {
+        let mut is_due = true;
+        if let Some((_, tail)) = self.reader.as_mut().filter(|_| self.is_paced && row.successor().is_none()) {
+            is_due = self.signals.poll(tail.archive()).await?;
+            tail.set_paced(self.signals.has_signals());
+        }
+        if is_due {
+            self.next_epoch = self.find_next_epoch(row).await?;
+            self.signals.record_listing();
+        }
+        Ok(())
     }
 
     /// After a demotion, either cluster may be promoted, and the archive of the other may be away.
@@ -194,10 +230,11 @@ impl Source for ArchiveSource<'_> {
             let archive = self.replicator.archive_of(&row.primary().cloned().unwrap_or_default())?;
             self.reader = Some((row.epoch_number(), LogTail::new(archive)));
             (self.next_epoch, self.checked_at, self.replacement) = (None, None, None);
+            (self.signals, self.end_due_at) = (SignalReader::default(), None);
         }
         let is_check_due = self.checked_at.is_none_or(|at| rt::elapsed_since(at) >= CHECK_INTERVAL);
         if is_check_due || row.successor().is_some() {
-            self.next_epoch = self.find_next_epoch(row).await?;
+            self.check_epochs(row).await?;
         }
         let wait = Next::Wait(FollowProgress::default());
         let last_index = match self.next_epoch.clone() {
@@ -211,10 +248,17 @@ impl Source for ArchiveSource<'_> {
             Some(next) => return Ok(Next::Change(Change::Supersede(next))),
         };
         let Some((_, tail)) = &mut self.reader else { return Ok(wait) };
-        if is_check_due {
+        // New segments show the primary's time as well.
+        let is_current = until_unix_ms == u64::MAX && tail.has_grown_within(CHECK_INTERVAL);
+        if is_check_due && !is_current && self.end_due_at.is_none_or(|at| at <= rt::now()) {
             // First, so that the listing that follows has all that the record names.
-            let progress = row.progress();
+            let (progress, known) = (row.progress(), tail.end());
             tail.find_end(row.index(), progress.map_or(0, |progress| progress.complete_unix_ms)).await?;
+            let is_new = (tail.end().index, tail.end().unix_ms) != (known.index, known.unix_ms);
+            // Early, because the record was stored up to one check ago.
+            self.end_due_at = (self.is_paced && is_new).then(|| rt::now() + tail.end_interval() - CHECK_INTERVAL);
+        }
+        if is_check_due {
             self.checked_at = Some(rt::now());
         }
         match Self::next_entries(tail, row, (last_index, until_unix_ms)).await? {

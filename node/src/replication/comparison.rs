@@ -18,7 +18,8 @@ use super::{PROPOSAL_TIMEOUT, ReplicationError, Replicator};
 use crate::archive::{ArchiveError, Progress, hash_keys};
 use crate::member::Deadline;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// Each poll is a listing.
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs as long as the node.
 pub(super) async fn run(replicator: Arc<Replicator>) {

@@ -64,7 +64,8 @@ pub(super) async fn run(replicator: Arc<Replicator>) {
         Box::pin(replicator.migrator().lead()).await;
         if replicator.leads_secondary() {
             let (timeouts, seeds) = (STEP_TIMEOUTS, SEED_BACKOFF);
-            let (source, reported_at, failing_since, seed_error) = (ArchiveSource::new(&replicator), None, None, None);
+            let (source, reported_at, failing_since, seed_error) =
+                (ArchiveSource::new(&replicator).paced(), None, None, None);
             let follower =
                 Follower { replicator: &replicator, source, timeouts, seeds, seed_error, reported_at, failing_since };
             Box::pin(follower.run()).await;

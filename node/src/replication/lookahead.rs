@@ -64,7 +64,7 @@ impl Replicator {
 
     /// Returns when it must begin again at the secondary's position.
     async fn look_ahead(&self) -> Result<(), ReplicationError> {
-        let (mut ahead, mut source) = (self.read_state(Lookahead::new).await?, ArchiveSource::new(self));
+        let (mut ahead, mut source) = (self.read_state(Lookahead::new).await?, ArchiveSource::new(self).paced());
         let mut known = ahead.auth_state().map_err(ArchiveError::from)?;
         let mut timeouts = STEP_TIMEOUTS;
         while self.looks_ahead() {

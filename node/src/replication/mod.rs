@@ -69,6 +69,7 @@ pub struct Replicator {
     stores: Mutex<BTreeMap<String, ArchiveStore>>,
     reports: Mutex<secondaries::Reports>,
     reported_keys: Mutex<Option<keys::ReportedKeys>>,
+    readings: secondaries::Readings,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -105,6 +106,7 @@ impl Replicator {
             stores: Mutex::default(),
             reports: Mutex::default(),
             reported_keys: Mutex::default(),
+            readings: secondaries::Readings::default(),
         });
         let halt = replicator.member().halt();
         if !replicator.member().is_witness() {

@@ -13,7 +13,7 @@ use holdfast_proto::log::{Epoch, Replication};
 use holdfast_proto::v1::{Fork, ReplicatedCluster};
 
 use super::{PROPOSAL_TIMEOUT, ReplicationError, Replicator, STORE_TIMEOUT, within};
-use crate::archive::{Archive, ArchiveError, EpochEntry};
+use crate::archive::{Archive, ArchiveError, Archiver, EpochEntry, SignalReader};
 use crate::member::Deadline;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -30,21 +30,15 @@ const MARKING_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
 /// Runs as long as the node.
 pub(super) async fn run(replicator: Arc<Replicator>) {
     let check = async {
-        let role = &replicator.member().applier().role;
+        let (role, mut checks) = (&replicator.member().applier().role, Checks::default());
         loop {
-            if replicator.member().replica().is_leader() || role.is_in_doubt() {
-                // The archiver reports errors of the store.
-                let checked =
-                    replicator.check_records(if role.is_in_doubt() { STORE_TIMEOUT } else { BACKGROUND_TIMEOUT });
-                // Otherwise there is a mark, and no quorum yet.
-                if !matches!(checked.await, Err(ReplicationError::Request(_))) {
+            if role.is_in_doubt() {
+                // Otherwise there is a mark, and no quorum yet. The archiver reports errors of the store.
+                if !matches!(replicator.check_records(STORE_TIMEOUT).await, Err(ReplicationError::Request(_))) {
                     role.set_in_doubt(false);
                 }
-            } else if replicator.member().replica().live_leader().is_none()
-                && let Some(archive) = replicator.own_archive()
-            {
-                // This member still answers serializable reads.
-                let _reported_by_archiver = replicator.list_unless_replaced(&archive, BACKGROUND_TIMEOUT).await;
+            } else if let Some(archive) = replicator.own_archive() {
+                let _reported_by_archiver = Box::pin(checks.run(&replicator, &archive)).await;
             }
             rt::sleep(rt::periodic_pause(if role.is_in_doubt() { FIRST_INTERVAL } else { POLL_INTERVAL })).await;
         }
@@ -60,6 +54,63 @@ pub(super) async fn run(replicator: Arc<Replicator>) {
         }
     });
     join(check, mark).await;
+}
+
+/// Lists the records only after a signal, or a change of the leader or the role.
+#[derive(Default)]
+struct Checks {
+    signals: SignalReader,
+    /// The last one in which this member has checked as the leader.
+    checked: Option<Situation>,
+}
+
+/// What [`Replicator::check_records`] acts on, besides the records.
+#[derive(PartialEq)]
+struct Situation {
+    term: u64,
+    epoch: Option<Epoch>,
+    successor: Option<ReplicatedCluster>,
+    is_primary: bool,
+}
+
+impl Checks {
+    async fn run(&mut self, replicator: &Replicator, archive: &Archive) -> Result<(), ReplicationError> {
+        let (member, checked) = (replicator.member(), self.checked.take());
+        let is_leader = member.replica().is_leader();
+        // Without a leader, this member still answers serializable reads.
+        if !is_leader && member.replica().live_leader().is_some() {
+            return Ok(());
+        }
+        // If the store fails only this call, the listing may still find a mark.
+        let is_due = within(BACKGROUND_TIMEOUT, self.signals.poll(archive)).await.unwrap_or(true);
+        if !is_leader {
+            if is_due {
+                replicator.list_unless_replaced(archive, BACKGROUND_TIMEOUT).await?;
+                self.signals.record_listing();
+            }
+            return Ok(());
+        }
+        if self.signals.is_signaled() {
+            replicator.deps.archiver.iter().for_each(Archiver::show_life);
+        }
+        let row = member.replication();
+        let situation = Situation {
+            term: member.replica().term(),
+            epoch: row.epoch.clone(),
+            successor: row.successor().cloned(),
+            is_primary: row.is_primary(),
+        };
+        if is_due || checked.as_ref() != Some(&situation) {
+            replicator.check_records(BACKGROUND_TIMEOUT).await?;
+            self.signals.record_listing();
+            if member.feature_level()? >= FeatureLevel::ARCHIVE_SIGNALS {
+                within(BACKGROUND_TIMEOUT, self.signals.begin_signals(archive)).await?;
+                replicator.request_reports();
+            }
+        }
+        self.checked = Some(situation);
+        Ok(())
+    }
 }
 
 /// The fork whose mark this primary has yet to write.

@@ -1,7 +1,7 @@
 //! What a primary knows of its secondaries. Belongs to [`FeatureLevel::SECONDARY_REPORTS`].
 //!
-//! The clusters share only the archive. So the leader of a secondary puts reports there, and each member of the primary
-//! reads them. A secondary that has lost its access shows by the age of its last report.
+//! The clusters share only the archive. So the leader of a secondary puts reports there, and a member of the primary
+//! reads them when an operator asks. A secondary that has lost its access shows by the age of its last report.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,14 +12,20 @@ use holdfast_base::types::FeatureLevel;
 use holdfast_proto::archive::SecondaryReport;
 use holdfast_proto::v1::{ReplicatedCluster, Secondary};
 use holdfast_store::state;
+use tokio::sync::Notify;
 
 use super::status::LAG_MS_MAX;
 use super::{ReplicationError, Replicator, within};
 use crate::archive::{Archive, ArchiveError};
 use crate::health::{Problem, Remedy};
+use crate::member::Deadline;
 
-/// Of reports, and of reading them.
+/// The least time between two reports, and between two readings for operators.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// Of reports whose problem is unchanged. Half of the silence that is a problem.
+const REPORT_INTERVAL: Duration = Duration::from_millis(LAG_MS_MAX / 2);
+/// Then an operator gets the reports of the reading before.
+const FRESH_READING_TIMEOUT: Duration = Duration::from_secs(1);
 /// A secondary that is this late and does not advance reports only this often. Its primary may be gone, and then
 /// nothing deletes reports.
 const LATE_INTERVAL: Duration = Duration::from_secs(600);
@@ -36,8 +42,25 @@ pub(super) struct Reports {
     has_read_predecessors: bool,
     /// Of the last successful listing. Later silence may be this member's fault.
     listed_unix_ms: u64,
+    /// The end of the last reading, also if it has failed.
+    read_at: Option<rt::Instant>,
     /// On the leader of a secondary: since when its reports fail, and the last error.
     failure: Option<(rt::Instant, String)>,
+}
+
+/// Between those who need the reports, and the task that reads them.
+#[derive(Default)]
+pub(super) struct Readings {
+    requested: Notify,
+    ended: Notify,
+}
+
+/// On a secondary.
+struct SentReport {
+    at: rt::Instant,
+    epoch: u64,
+    revision: i64,
+    problem: String,
 }
 
 fn cluster_of(secondary: &Secondary) -> ReplicatedCluster {
@@ -115,28 +138,55 @@ pub(super) fn problem_of(secondary: &Secondary) -> Option<Problem> {
 /// Runs as long as the node.
 pub(super) async fn run(replicator: Arc<Replicator>) {
     let (mut reported, error_lines) = (None, rt::LogLimit::new(ERROR_LOG_INTERVAL));
-    rt::every(INTERVAL, async move || {
-        let member = replicator.member();
-        if !member.feature_level().is_ok_and(|level| level >= FeatureLevel::SECONDARY_REPORTS) {
-            return;
-        }
-        let mut error = None;
-        if member.replication().is_primary() {
+    loop {
+        let requested = Box::pin(replicator.readings.requested.notified());
+        let is_requested = rt::timeout(rt::periodic_pause(INTERVAL), requested).await.is_ok();
+        if is_requested && replicator.reads_reports() {
             let _reported_by_archiver = within(STORE_TIMEOUT, replicator.read_reports()).await;
-        } else if replicator.leads_secondary() {
-            error = replicator.report_to_primary(&mut reported).await.err();
+            replicator.reports.lock().read_at = Some(rt::now());
+            replicator.readings.ended.notify_waiters();
         }
+        // Only the leader hears of a new secondary.
+        let is_informed = replicator.member().replica().is_leader() && replicator.reports.lock().listed_unix_ms > 0;
+        let is_followed = !is_informed || !replicator.secondaries().is_empty();
+        replicator.deps.archiver.iter().for_each(|archiver| archiver.set_followed(is_followed));
+        let error = match replicator.has_reports() && replicator.leads_secondary() {
+            true => replicator.report_to_primary(&mut reported).await.err(),
+            false => None,
+        };
         if let Some(error) = error.as_ref().filter(|_| error_lines.admit(rt::now()).is_some()) {
             tracing::warn!(%error, doc = "docs/runbooks/secondary-lag.md", "report to primary failed");
         }
         let failure = &mut replicator.reports.lock().failure;
         let since = failure.as_ref().map_or_else(rt::now, |(since, _)| *since);
         *failure = error.map(|error| (since, error.to_string()));
-    })
-    .await;
+    }
 }
 
 impl Replicator {
+    fn has_reports(&self) -> bool {
+        self.member().feature_level().is_ok_and(|level| level >= FeatureLevel::SECONDARY_REPORTS)
+    }
+
+    fn reads_reports(&self) -> bool {
+        let is_primary = !self.member().is_witness() && self.member().replication().is_primary();
+        is_primary && self.has_reports() && self.own_archive().is_some()
+    }
+
+    pub(super) fn request_reports(&self) {
+        self.readings.requested.notify_one();
+    }
+
+    /// Call it before [`Self::secondaries`] is shown.
+    pub async fn refresh_secondaries(&self, deadline: Deadline) {
+        let is_fresh = self.reports.lock().read_at.is_some_and(|at| rt::elapsed_since(at) < INTERVAL);
+        if self.reads_reports() && !is_fresh {
+            let ended = Box::pin(self.readings.ended.notified());
+            self.request_reports();
+            let _fresh_or_late = rt::timeout(FRESH_READING_TIMEOUT.min(deadline.remaining() / 2), ended).await;
+        }
+    }
+
     /// Empty unless this cluster is a primary.
     pub fn secondaries(&self) -> Vec<Secondary> {
         let row = self.member().replication();
@@ -157,13 +207,22 @@ impl Replicator {
         self.member().peers().wall_clocks().cluster_unix_ms()
     }
 
-    /// `last` is the time and the revision of the last report.
-    async fn report_to_primary(&self, last: &mut Option<(rt::Instant, i64)>) -> Result<(), ReplicationError> {
+    async fn report_to_primary(&self, last: &mut Option<SentReport>) -> Result<(), ReplicationError> {
         let status = self.status()?;
-        let revision = self.member().revision()?.0;
+        let sent = SentReport {
+            at: rt::now(),
+            epoch: status.epoch,
+            revision: self.member().revision()?.0,
+            problem: status.problem.clone(),
+        };
+        last.take_if(|last| last.epoch != sent.epoch);
         let is_late = Duration::from_millis(status.lag_ms.saturating_sub(status.delay_ms)) > LATE_INTERVAL;
-        let is_known = last.is_some_and(|(at, reported)| reported == revision && rt::elapsed_since(at) < LATE_INTERVAL);
-        if !status.is_following() || (is_late && is_known) {
+        let is_known = last.as_ref().is_some_and(|last| {
+            let interval = if is_late && last.revision == sent.revision { LATE_INTERVAL } else { REPORT_INTERVAL };
+            // To the nearest round of the loop.
+            last.problem == sent.problem && rt::elapsed_since(last.at) + INTERVAL / 2 < interval
+        });
+        if !status.is_following() || is_known {
             return Ok(());
         }
         let archive = self.archive_of(&status.primary.unwrap_or_default())?;
@@ -173,13 +232,17 @@ impl Replicator {
             reported_unix_ms: self.now_unix_ms(),
             lag_ms: status.lag_ms,
             delay_ms: status.delay_ms,
-            revision,
+            revision: sent.revision,
             problem: status.problem,
             member_keys,
         };
         let report = SecondaryReport { secondary: Some(secondary), epoch: status.epoch, ..SecondaryReport::default() };
         within(STORE_TIMEOUT, archive.put_report(report)).await?;
-        *last = Some((rt::now(), revision));
+        // The primary records the end of a quiet log more often once it knows of a secondary.
+        if last.as_ref().is_none_or(|last| rt::elapsed_since(last.at) > 2 * REPORT_INTERVAL && !is_late) {
+            within(STORE_TIMEOUT, archive.signal()).await?;
+        }
+        *last = Some(sent);
         Ok(())
     }
 

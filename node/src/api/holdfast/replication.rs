@@ -106,7 +106,8 @@ impl Replication for ReplicationService {
     type LostWritesStream = job::Updates<LostWritesUpdate>;
 
     async fn status(&self, request: Request<ReplicationStatusRequest>) -> Result<Response<ReplicationStatus>, Status> {
-        let answer = async |request: ReplicationStatusRequest, call| {
+        let answer = async |request: ReplicationStatusRequest, call: CallContext| {
+            self.replicator.refresh_secondaries(call.deadline).await;
             if request.linearizable {
                 self.context.read_barrier(&call).await?;
             }

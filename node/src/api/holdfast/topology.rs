@@ -149,7 +149,8 @@ impl TopologyService {
             0 => call.deadline,
             wait_ms => call.deadline.min(Deadline::after_ms(wait_ms.into())),
         };
-        let found = context.health().topology(deadline, |by| context.reads().read_barrier(by)).await;
+        let finding = context.health().topology(deadline, |by| context.reads().read_barrier(by));
+        let (found, ()) = futures::future::join(finding, self.replicator.refresh_secondaries(deadline)).await;
         let (assessment, mut local) = (found.assessment, self.certificate_problems());
         local.extend(self.archiver.iter().flat_map(Archiver::problems));
         local.extend(self.replicator.problems().into_iter().chain(context.migrator().problem()));

@@ -2,38 +2,80 @@
 //! deleted for complete. An idle cluster adds the time, so that a restore can distinguish it from one whose uploads
 //! have stopped. A cluster that cannot add it writes a probe, so that a restore does not take it for lost.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_base::rt;
 use holdfast_base::types::FeatureLevel;
 
 use super::Archiver;
-use crate::archive::{ArchiveError, LOG_END_INTERVAL};
+use crate::archive::signals::QUIET_TIME;
+use crate::archive::{ArchiveError, FOLLOWED_LOG_END_INTERVAL, LOG_END_INTERVAL};
 use crate::member::Deadline;
 
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
+/// For a quiet log that no secondary follows, and for the log of a secondary.
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// Runs as long as the node.
 pub(super) async fn run(archiver: Archiver) {
-    let mut probe = None;
-    rt::every(LOG_END_INTERVAL, async move || {
+    let (mut probe, mut recorded_at) = (None, rt::now());
+    loop {
+        let requested = Box::pin(archiver.inner.life_requested.notified());
+        let is_requested = rt::timeout(rt::periodic_pause(LOG_END_INTERVAL), requested).await.is_ok();
         // Each of separate stores gets the record, so that a restore from it shows what it lacks.
-        if !archiver.roles().uploads_log() && archiver.separate_stores().is_none() {
-            return;
+        let is_recorder = archiver.roles().uploads_log() || archiver.separate_stores().is_some();
+        // To the nearest round of this loop.
+        let is_due = rt::elapsed_since(recorded_at) + LOG_END_INTERVAL / 2 >= archiver.log_end_interval();
+        if !(is_requested || is_recorder && is_due) {
+            continue;
         }
         // The uploads of segments report errors of the store.
-        if let Err(error) = archiver.record_log_end_at(archiver.confirm_idle().await).await {
-            tracing::debug!(%error, "log end not archived");
+        match archiver.record_end_or_probe(&mut probe).await {
+            Ok(true) => recorded_at = rt::now(),
+            Ok(false) => {}
+            Err(error) => tracing::debug!(%error, "log end not archived"),
         }
-        if !archiver.records_idle_time() && archiver.has_quorum().await {
-            let written = async { archiver.archive()?.without_retries().put_sign_of_life(probe.take()).await };
-            probe = written.await.inspect_err(|error| tracing::debug!(%error, "sign of life not archived")).ok();
-        }
-    })
-    .await;
+    }
 }
 
 impl Archiver {
+    /// Has this member write to the archive now, if its cluster has a quorum.
+    pub fn show_life(&self) {
+        self.inner.life_requested.notify_one();
+    }
+
+    /// Whether a secondary may be following this archive.
+    pub fn set_followed(&self, is_followed: bool) {
+        self.inner.is_followed.store(is_followed, Ordering::Relaxed);
+    }
+
+    fn log_end_interval(&self) -> Duration {
+        if !self.has_signals() {
+            LOG_END_INTERVAL
+        } else if self.is_secondary() {
+            INTERVAL_MAX
+        } else if !self.is_last_segment_older_than(QUIET_TIME) {
+            LOG_END_INTERVAL
+        } else if self.inner.is_followed.load(Ordering::Relaxed) {
+            FOLLOWED_LOG_END_INTERVAL
+        } else {
+            INTERVAL_MAX
+        }
+    }
+
+    /// Returns whether it has written an object. `probe` is the key of the last probe.
+    async fn record_end_or_probe(&self, probe: &mut Option<String>) -> Result<bool, ArchiveError> {
+        if self.record_idle_end().await? {
+            return Ok(true);
+        }
+        let is_needed = !self.records_idle_time() && self.has_quorum().await;
+        if is_needed {
+            *probe = Some(self.archive()?.without_retries().put_sign_of_life(probe.take()).await?);
+        }
+        Ok(is_needed)
+    }
+
     /// A time before which all committed entries are archived. `None` if some wait, or no quorum confirms it.
     async fn confirm_idle(&self) -> Option<u64> {
         if self.lag_ms() > 0 || !self.records_idle_time() {
@@ -54,20 +96,25 @@ impl Archiver {
 
     /// Does nothing if this member has recorded the position already.
     pub async fn record_log_end(&self) -> Result<(), ArchiveError> {
-        self.record_log_end_at(None).await
+        self.record_log_end_at(None).await.map(drop)
     }
 
-    async fn record_log_end_at(&self, unix_ms: Option<u64>) -> Result<(), ArchiveError> {
+    /// With the time, if all is archived. Returns whether it has written a record.
+    pub(super) async fn record_idle_end(&self) -> Result<bool, ArchiveError> {
+        self.record_log_end_at(self.confirm_idle().await).await
+    }
+
+    async fn record_log_end_at(&self, unix_ms: Option<u64>) -> Result<bool, ArchiveError> {
         let (position, recorded) = {
             let knowledge = self.inner.knowledge.lock();
             (knowledge.link().map(|link| link.index), knowledge.recorded_end)
         };
         let is_new = |index: &u64| *index > recorded || unix_ms.is_some();
         let Some(index) = position.filter(|index| is_new(index) && !self.roles().is_vetoed()) else {
-            return Ok(());
+            return Ok(false);
         };
         self.archive()?.without_retries().put_log_end(index, unix_ms).await?;
         self.inner.knowledge.lock().recorded_end = index;
-        Ok(())
+        Ok(true)
     }
 }

@@ -14,11 +14,14 @@ use holdfast_store::{mvcc, state};
 
 use super::Archiver;
 use super::knowledge::{FIRST_DELAY, Failure};
-use crate::archive::{Archive, ArchiveError, SEGMENT_BYTES, Segment, SegmentEntry, start_of_chain};
+use crate::archive::signals::QUIET_TIME;
+use crate::archive::{Archive, ArchiveError, SEGMENT_BYTES, Segment, SegmentEntry, is_future, start_of_chain};
 use crate::member::{Deadline, Member};
 
 /// From the start of one upload to that of the next, unless entries are left over.
 const SEGMENT_INTERVAL: Duration = Duration::from_millis(500);
+/// The same on a secondary.
+const SECONDARY_SEGMENT_INTERVAL: Duration = Duration::from_secs(3);
 /// A new leader uploads after this time at the latest.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(2);
@@ -37,6 +40,8 @@ const TAIL_SEGMENTS_MAX: usize = 16;
 pub(super) async fn run(archiver: Archiver) {
     let (mut pause, mut failures, mut continuable_at) = (POLL_INTERVAL, 0_u32, rt::now());
     let (begun, error_lines) = (rt::now(), rt::LogLimit::new(ERROR_LOG_INTERVAL));
+    // The start of the last upload, if it has left no entries.
+    let mut completed_at = None;
     loop {
         rt::sleep(pause).await;
         pause = POLL_INTERVAL;
@@ -54,6 +59,11 @@ pub(super) async fn run(archiver: Archiver) {
         else {
             continue;
         };
+        // Not a longer pause, because a promotion must be uploaded at once.
+        if archiver.is_secondary() && completed_at.is_some_and(|at| rt::elapsed_since(at) < SECONDARY_SEGMENT_INTERVAL)
+        {
+            continue;
+        }
         let step = if rt::elapsed_since(continuable_at) > GAP_DELAY {
             archiver.find_position(&archive).await
         } else if !roles.own.lacks_entries && (roles.uploads_log() || is_stalled) {
@@ -67,6 +77,7 @@ pub(super) async fn run(archiver: Archiver) {
         }
         archiver.inner.knowledge.lock().log_error =
             step.as_ref().err().map(|error| Failure::new(error, ERROR_LIFETIME));
+        completed_at = matches!(step, Ok(false)).then_some(started);
         match step {
             Ok(has_more) => {
                 if std::mem::take(&mut failures) > 0 {
@@ -172,10 +183,20 @@ impl Archiver {
         if !mutant_active!(FailedUploadCounted) {
             uploaded?;
         }
+        // Well before a reader takes the log for quiet, because clocks differ.
+        if self.has_signals() && !self.is_secondary() && self.is_last_segment_older_than(QUIET_TIME / 2) {
+            archive.without_retries().signal_resumed(after).await?;
+        }
         self.metrics().segments.inc();
         let unix_ms = if segment.revision.is_some() { now } else { segment.leader_unix_ms().unwrap_or(0).min(now) };
         self.learn_position(&segment, revision, unix_ms);
         Ok(segment.revision.is_none())
+    }
+
+    /// Also if its time is unknown.
+    pub(super) fn is_last_segment_older_than(&self, age: Duration) -> bool {
+        let unix_ms = self.inner.knowledge.lock().summary.position.as_ref().map_or(0, |position| position.unix_ms);
+        Duration::from_millis(rt::wall_unix_ms().saturating_sub(unix_ms)) >= age || is_future(unix_ms)
     }
 
     fn learn_position(&self, segment: &Segment, earlier_revision: i64, unix_ms: u64) {

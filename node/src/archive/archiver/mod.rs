@@ -22,12 +22,13 @@ mod sharing;
 mod status;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use holdfast_base::metrics::ArchiveMetrics;
-use holdfast_base::types::Condition;
+use holdfast_base::types::{Condition, FeatureLevel};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use self::knowledge::ArchiveState;
 pub use self::scratch::Scratch;
@@ -90,14 +91,26 @@ struct Inner {
     /// Held while a base is made, or retention runs.
     changing: Semaphore,
     requests: Arc<Semaphore>,
+    /// See [`Archiver::show_life`].
+    life_requested: Notify,
+    /// See [`Archiver::set_followed`].
+    is_followed: AtomicBool,
 }
 
 impl Archiver {
     /// Also starts the background tasks.
     pub fn start(deps: ArchiverDeps) -> Self {
         let (changing, requests) = (Semaphore::new(1), Arc::new(Semaphore::new(REQUESTS_MAX)));
-        let archiver =
-            Self { inner: Arc::new(Inner { deps, knowledge: Mutex::new(ArchiveState::new()), changing, requests }) };
+        let archiver = Self {
+            inner: Arc::new(Inner {
+                deps,
+                knowledge: Mutex::new(ArchiveState::new()),
+                changing,
+                requests,
+                life_requested: Notify::new(),
+                is_followed: true.into(),
+            }),
+        };
         let halt = archiver.member().halt();
         halt.supervise("archive-exchange", exchange::run(archiver.clone()));
         halt.supervise("archive-log", log_upload::run(archiver.clone()));
@@ -134,6 +147,16 @@ impl Archiver {
         }
         let timeline = Archive::timeline_of(self.member().peers().cluster(), history_id);
         Ok(Archive::new(&self.inner.deps.store, &timeline))
+    }
+
+    fn has_signals(&self) -> bool {
+        self.member().feature_level().is_ok_and(|level| level >= FeatureLevel::ARCHIVE_SIGNALS)
+    }
+
+    /// Whether the cluster follows a primary, whose archive has the same writes.
+    fn is_secondary(&self) -> bool {
+        let row = self.member().replication();
+        !row.is_primary() && row.successor().is_none() && row.superseded_by().is_none()
     }
 
     fn member_name(&self) -> String {

@@ -85,7 +85,7 @@ impl Archiver {
         let named: Vec<_> = all.iter().filter(|it| Archive::has_name(it, &timeline)).collect();
         let archive = if timeline.is_empty() {
             // The target may be a moment ago. If the upload fails, the restore shows what is missing.
-            let _not_yet = self.flush().await;
+            let _not_yet = self.flush().await.and(self.record_idle_end().await);
             self.archive()?.passing_unreadable()
         } else if let [only] = named[..] {
             Archive::new(&self.inner.deps.store, only).passing_unreadable()

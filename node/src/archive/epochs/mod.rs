@@ -116,7 +116,7 @@ impl Archive {
 
     pub async fn put_epoch(&self, epoch: &Epoch) -> Result<(), ArchiveError> {
         let record = EpochRecord { timeline: self.timeline().to_owned(), epoch: Some(epoch.clone()) };
-        self.put_message(EPOCHS, &[epoch.number, epoch.jump().unsigned_abs()], record).await.map(drop)
+        self.signaled(self.put_message(EPOCHS, &[epoch.number, epoch.jump().unsigned_abs()], record)).await
     }
 }
 

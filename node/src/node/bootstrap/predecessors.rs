@@ -10,7 +10,7 @@
 //! replaced only if the operator confirms it: one of its members answers, or its uploads go on.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -28,7 +28,7 @@ use crate::node::io::Io;
 use crate::node::open::spawn_disk_work;
 use crate::node::settings::Settings;
 
-/// A cluster that is alive uploads within this time.
+/// A cluster that is alive uploads within this time of a signal.
 const OBSERVATION_TIME: Duration = LOG_END_INTERVAL.saturating_add(Duration::from_secs(3));
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A timeline without an upload for this long is not observed. Far more than clocks differ.
@@ -58,9 +58,10 @@ pub struct Predecessors {
     history_ids: BTreeSet<u64>,
     /// Of their members, without this member's own.
     peer_urls: Vec<String>,
-    /// In the archive of the restored cluster, as of `found_at`.
+    /// In the archive of the restored cluster, as of [`Self::find`].
     timelines: Vec<RelatedTimeline>,
-    found_at: rt::Instant,
+    /// When their clusters were asked for a sign of life.
+    signaled_at: OnceLock<rt::Instant>,
     /// Why that archive cannot be read, and the code that confirms it.
     unreadable: Option<(String, String)>,
     /// Of the restored cluster.
@@ -92,7 +93,7 @@ impl Predecessors {
         let peer_urls =
             peer_urls.into_iter().filter(|url| !settings.advertise_peer_urls.contains(url)).cloned().collect();
         let cluster_name = settings.cluster_name.clone();
-        Self { history_ids, peer_urls, timelines, found_at: rt::now(), unreadable, cluster_name }
+        Self { history_ids, peer_urls, timelines, signaled_at: OnceLock::new(), unreadable, cluster_name }
     }
 
     /// For a directory that was restored without `init`, and so without the member's settings. Call it before the other
@@ -178,8 +179,16 @@ impl Predecessors {
         let is_recent = |unix_ms: u64| rt::wall_unix_ms().saturating_sub(unix_ms) < SILENCE_MS_MIN;
         let observed: Vec<_> = self.timelines.iter().filter(|timeline| timeline.replaced_by.is_none()).collect();
         let may_be_alive = observed.iter().any(|timeline| timeline.last_upload_unix_ms().is_none_or(is_recent));
+        let signaled_at = match self.signaled_at.get() {
+            Some(at) => *at,
+            None => {
+                try_join_all(observed.iter().filter(|_| may_be_alive).map(|timeline| timeline.archive.signal()))
+                    .await?;
+                *self.signaled_at.get_or_init(rt::now)
+            }
+        };
         loop {
-            let is_last = !may_be_alive || rt::elapsed_since(self.found_at) >= OBSERVATION_TIME;
+            let is_last = !may_be_alive || rt::elapsed_since(signaled_at) >= OBSERVATION_TIME;
             let signs = try_join_all(observed.iter().map(|timeline| timeline.archive.last_sign_of_life())).await?;
             let changed = observed.iter().zip(signs).find(|(found, sign)| found.last_sign_of_life != *sign);
             if let Some((timeline, _)) = changed {

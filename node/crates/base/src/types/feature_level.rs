@@ -50,6 +50,8 @@ impl FeatureLevel {
     pub const SHORT_RECORDS: Self = Self(6);
     /// Secondaries report their progress to the archive of their primary.
     pub const SECONDARY_REPORTS: Self = Self(6);
+    /// Readers of the archive poll for signals, and list it rarely.
+    pub const ARCHIVE_SIGNALS: Self = Self(6);
     /// The highest level that this version supports. Levels are listed in docs/internals/formats.md.
     pub const SUPPORTED: Self = Self(6);
 }
