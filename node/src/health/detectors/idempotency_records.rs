@@ -1,6 +1,7 @@
 //! Detects that the records of idempotency keys are filling up, before writes with a key fail.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_base::rt;
@@ -37,9 +38,14 @@ impl RecordsLevel {
     }
 }
 
-/// Runs as long as the node. It reads the disk, so it is not part of the loop of the other detectors.
+/// Runs as long as the node. It may read the disk, so it is not part of the loop of the other detectors.
 pub async fn run(health: Arc<Health>) {
     rt::every(POLL_INTERVAL, async move || {
+        // A member whose records have space reads nothing.
+        let met_percent = health.member.applier().records_percent.swap(0, Ordering::Relaxed);
+        if RecordsLevel::of(met_percent).max(*health.records_level.lock()) == RecordsLevel::Enough {
+            return;
+        }
         let engine = health.member.store().engine();
         // The scrub reports damage.
         let Ok(Ok(percent)) = rt::spawn_blocking(move || state::records_percent(&*engine.view())).await else { return };

@@ -54,6 +54,8 @@ pub struct Effects {
     pub revision: Revision,
     /// Transactions that were executed.
     pub txns: u64,
+    /// The highest use of a limit on idempotency records that a write has met, in percent.
+    pub records_percent: u64,
 }
 
 /// A command that was neither rejected nor a repetition.

@@ -315,7 +315,9 @@ impl<'v> ApplyRun<'v> {
             if let Some(stored) = keyed.find_outcome(&self.overlay)? {
                 return Ok(stored);
             }
-            keyed.make_space(&mut self.overlay, self.stamp_unix_ms)?;
+            let space = keyed.make_space(&mut self.overlay, self.stamp_unix_ms);
+            self.effects.records_percent = self.effects.records_percent.max(keyed.percent_used);
+            space?;
         }
         let (revision, first_event) = (self.revision_bounds.revision, self.effects.events.len());
         let answer = self.answer(log_id, command, request)?;

@@ -74,7 +74,7 @@ pub(super) struct KeyedWrite<'c> {
     scope: Scope,
     session: Option<Session>,
     /// Of its limits, before the write.
-    percent_used: u64,
+    pub percent_used: u64,
 }
 
 impl<'c> KeyedWrite<'c> {
