@@ -56,9 +56,16 @@ async fn login_is_in_no_backup_and_survives_a_change_of_leader() {
     [leader, damaged].into_iter().for_each(|node| target.spawn(node));
     target.wait_caught_up(leader).await;
     wait_files(&target, true).await;
+    let file = target.data_dir(leader).join(FILE);
+    let content = std::fs::read(&file).unwrap();
     for words in ["migrate cutover --yes", "backup now", "migrate finish"] {
         as_root(&target, words);
     }
+    wait_files(&target, false).await;
+    // As a member that was down at the end.
+    target.kill9(leader);
+    std::fs::write(&file, content).unwrap();
+    target.spawn(leader);
     wait_files(&target, false).await;
     assert_eq!(files_with_password(&store.dir()), [""; 0]);
     assert_eq!(files_with_password(&target.data_dir(leader).join("state")), [""; 0]);

@@ -49,8 +49,8 @@ type Logins = BTreeMap<u64, StoredLogin>;
 #[derive(Clone)]
 struct StoredLogin {
     kept: KeptLogin,
-    /// Since when it waits for its log entry. `None` once the state has named it.
-    unused_since: Option<rt::Instant>,
+    /// Until when it waits for its log entry. `None` once the state has named it.
+    awaited_until: Option<rt::Instant>,
 }
 
 /// Also a checksum: a damaged login has another ID, so it counts as missing.
@@ -59,8 +59,8 @@ fn id_of(kept: &KeptLogin) -> u64 {
     digest.first_chunk().map_or(0, |first| u64::from_be_bytes(*first)).max(1)
 }
 
-fn unused(kept: KeptLogin) -> (u64, StoredLogin) {
-    (id_of(&kept), StoredLogin { kept, unused_since: Some(rt::now()) })
+fn unused(kept: KeptLogin, wait: Duration) -> (u64, StoredLogin) {
+    (id_of(&kept), StoredLogin { kept, awaited_until: Some(rt::now() + wait) })
 }
 
 impl LoginFile {
@@ -86,7 +86,8 @@ impl LoginFile {
         let Some(content) = content else { return Ok(Logins::new()) };
         // A damaged file counts as one with an empty login, so that it is replaced or removed.
         let logins = KeptLogins::decode(&*content).map_or_else(|_| vec![KeptLogin::default()], |file| file.logins);
-        Ok(logins.into_iter().map(unused).collect())
+        // Its migration may have ended since. If one is only beginning, this member fetches the login again.
+        Ok(logins.into_iter().map(|kept| unused(kept, Duration::ZERO)).collect())
     }
 
     async fn write(member: &Member, logins: &Logins) -> io::Result<()> {
@@ -152,12 +153,12 @@ impl Migrator {
     }
 
     async fn store_login(&self, kept: KeptLogin) -> Result<(), RequestError> {
-        let ((id, mut stored), in_use) = (unused(kept), self.login_id());
+        let ((id, mut stored), in_use) = (unused(kept, UNUSED_TIME_MAX), self.login_id());
         // Otherwise it would outlast a migration that ends before the next poll.
-        stored.unused_since.take_if(|_| id == in_use);
+        stored.awaited_until.take_if(|_| id == in_use);
         let store = |logins: &mut Logins| {
             let others = logins.iter().filter(|(id, _)| **id != in_use);
-            let oldest = others.min_by_key(|(_, stored)| stored.unused_since).map(|(id, _)| *id);
+            let oldest = others.min_by_key(|(_, stored)| stored.awaited_until).map(|(id, _)| *id);
             if let Some(oldest) = oldest.filter(|_| logins.len() >= LOGINS_MAX) {
                 logins.remove(&oldest);
             }
@@ -184,10 +185,10 @@ impl Migrator {
 
     async fn update_login_file(&self) -> Result<(), MigrationError> {
         let (member, id) = (self.member(), self.login_id());
-        let is_abandoned = |it: &StoredLogin| it.unused_since.is_some_and(|at| rt::elapsed_since(at) > UNUSED_TIME_MAX);
+        let is_abandoned = |it: &StoredLogin| it.awaited_until.is_some_and(|at| at <= rt::now());
         let remove_ended = |logins: &mut Logins| {
-            logins.get_mut(&id).into_iter().for_each(|in_use| in_use.unused_since = None);
-            logins.retain(|other, stored| *other == id || stored.unused_since.is_some());
+            logins.get_mut(&id).into_iter().for_each(|in_use| in_use.awaited_until = None);
+            logins.retain(|other, stored| *other == id || stored.awaited_until.is_some());
             logins.values().any(is_abandoned)
         };
         if self.logins.change(member, remove_ended).await? {
