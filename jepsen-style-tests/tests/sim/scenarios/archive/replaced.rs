@@ -73,12 +73,17 @@ async fn stay_stopped(cluster: &SimCluster, nodes: &[NodeIndex]) {
 /// A restore with the same archive waits while the old cluster runs, also if its uploads are switched off. Afterwards
 /// the old members stop at their start, or as soon as they reach the archive.
 pub async fn replaced_through_archive(trace: Trace) {
+    replace_through_archive(trace, None).await;
+}
+
+async fn replace_through_archive(trace: Trace, switched_off: Option<Switch>) {
     let (cluster, acked) = archived_cluster(&trace).await;
-    if thread_rng().gen_bool(0.5) {
+    if let Some(switch) = switched_off {
         let client = client_of(&cluster, A_WHILE);
-        let switch_off = async move { client.switch_off(Switch::ArchiveUploads, "eve", "a test").await };
-        on_client(&cluster, switch_off).await.expect("a switch");
+        on_client(&cluster, async move { client.switch_off(switch, "eve", "a test").await }).await.expect("a switch");
     }
+    // Until its log is quiet, it shows life without a request.
+    sleep(Duration::from_secs(thread_rng().gen_range(30..90))).await;
     let new = cluster.join("a");
     cluster.isolate(new);
     keep_restoring(&cluster, new);
@@ -130,6 +135,11 @@ pub async fn replaced_at_peer_url(trace: Trace) {
 #[test]
 fn replaced_through_archive_under_many_seeds() {
     under_many_seeds(replaced_through_archive);
+}
+
+#[test]
+fn replaced_with_uploads_off_under_many_seeds() {
+    under_many_seeds(|trace| replace_through_archive(trace, Some(Switch::ArchiveUploads)));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Scenarios of a primary and its secondaries. Each also checks that they are equal at equal positions.
 
+mod cost;
 pub mod following;
 pub mod migration;
 pub mod promotion;
