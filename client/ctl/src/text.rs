@@ -1,11 +1,12 @@
 //! Text from the cluster, made safe for a terminal and for programs that read lines.
 
+use holdfast_proto::text::is_interpreted;
+
 /// Escapes line breaks and other control characters, and those that reorder the text around them. Tabs stay.
 pub(crate) fn printable(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for letter in text.chars() {
-        let is_layout = matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        if is_layout || letter.is_control() && letter != '\t' {
+        if is_interpreted(letter) && letter != '\t' {
             shown.extend(letter.escape_default());
         } else {
             shown.push(letter);

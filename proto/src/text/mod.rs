@@ -104,6 +104,11 @@ pub fn size_text(bytes: u64) -> String {
     unit.map_or_else(|| bytes.to_string(), |(unit, unit_bytes)| format!("{}{unit}", bytes / unit_bytes))
 }
 
+/// Whether a terminal interprets it: a control character, a line break, or one that reorders the text around it.
+pub fn is_interpreted(letter: char) -> bool {
+    letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 /// The text of a file in UTF-8, or in UTF-16 with a byte order mark. The mark is removed, and line ends stay.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
     String::from_utf8(transcode(bytes)?).map_err(|error| {

@@ -23,6 +23,7 @@ use holdfast_base::metrics::GrpcMetrics;
 use holdfast_base::rt;
 use holdfast_base::types::{MemberId, Rfc3339};
 use holdfast_proto::peer::bootstrap_server;
+use holdfast_proto::text::is_interpreted;
 use serde_json::{Map, Value};
 use tokio::sync::mpsc;
 use tonic::Code;
@@ -241,7 +242,7 @@ fn format_record(record: AuditRecord, member: &str, lost: u64) -> String {
 fn escape_for_terminals(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for letter in json.chars() {
-        if letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+        if is_interpreted(letter) {
             escaped.push_str(&format!("\\u{:04x}", u32::from(letter)));
         } else {
             escaped.push(letter);
