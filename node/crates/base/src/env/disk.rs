@@ -52,6 +52,11 @@ pub trait Disk: Debug + Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Whether each write takes new blocks, as on ZFS and btrfs. Then allocated blocks and written zeros reserve nothing.
+    fn is_copy_on_write(&self, _dir: &Path) -> bool {
+        false
+    }
+
     /// Makes later reads of a file return what the medium has, if that is not what the page cache has. Does nothing
     /// for directories and missing files.
     fn revalidate_cache(&self, _path: &Path) -> io::Result<()> {
@@ -117,7 +122,8 @@ pub trait DiskFile: Debug + Send + Sync {
     fn set_len(&self, length: u64) -> io::Result<()>;
 
     /// Extends the file and allocates its blocks, so that writes to them never lack space. Without enough space, fails
-    /// and changes nothing. File systems that cannot allocate only extend it.
+    /// and changes nothing. File systems that cannot allocate only extend it. See also
+    /// [`Disk::is_copy_on_write`].
     fn allocate(&self, length: u64) -> io::Result<()>;
 
     /// Passes earlier writes to the device without waiting for them, as RocksDB's `bytes_per_sync` does. Otherwise the

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use super::{Disk, DiskFile, DiskLock, OpenMode};
@@ -40,6 +41,13 @@ fn create_synced_dirs(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io:
     let created = fs::create_dir_all(&dir).map_err(|error| with_path(&dir, &error));
     let synced = created.and_then(|()| dir.ancestors().skip(1).take(missing).try_for_each(sync));
     synced.inspect_err(|_| dir.ancestors().take(missing).for_each(|new| drop(fs::remove_dir(new))))
+}
+
+/// For writing, which an exclusive lock needs on NFS. Otherwise for reading, so that a read-only copy can be checked,
+/// and a process of another user fails later, at a file that it cannot read.
+fn open_to_lock(path: &Path) -> io::Result<File> {
+    let writable = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path);
+    writable.or_else(|error| File::open(path).map_err(|_also_unreadable| error))
 }
 
 impl Disk for RealDisk {
@@ -103,6 +111,13 @@ impl Disk for RealDisk {
     }
 
     #[cfg(target_os = "linux")]
+    fn is_copy_on_write(&self, dir: &Path) -> bool {
+        /// btrfs and ZFS, as statfs(2) names them.
+        const TYPES: [u32; 2] = [0x9123_683e, 0x2fc1_2fc1];
+        rustix::fs::statfs(dir).is_ok_and(|about| TYPES.contains(&(about.f_type as u32)))
+    }
+
+    #[cfg(target_os = "linux")]
     fn revalidate_cache(&self, path: &Path) -> io::Result<()> {
         // A concurrent write also looks like a difference, and loses nothing: dirty pages stay.
         if let Some(cached) = compare_with_medium(path, |_, _| Ok(()))? {
@@ -141,15 +156,12 @@ impl Disk for RealDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Arc<dyn DiskLock>> {
-        // Read access is enough to lock, so that a process of another user fails later, at a file that it cannot read.
-        let opened = match File::open(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)
-            }
-            opened => opened,
-        };
-        let file = opened.map_err(|error| with_path(path, &error))?;
-        rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive)?;
+        let file = open_to_lock(path).map_err(|error| with_path(path, &error))?;
+        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+            // NFS, without write access. This lock still excludes every process that can write.
+            Err(Errno::BADF) => flock(&file, FlockOperation::NonBlockingLockShared)?,
+            locked => locked?,
+        }
         Ok(Arc::new(RealLock { _file: file }))
     }
 }
@@ -300,6 +312,13 @@ mod tests {
     use std::cell::RefCell;
 
     use super::*;
+
+    #[test]
+    fn existing_lock_file_is_opened_for_writing_as_nfs_requires() {
+        let existing = tempfile::NamedTempFile::new().unwrap();
+        let flags = rustix::fs::fcntl_getfl(open_to_lock(existing.path()).unwrap()).unwrap();
+        assert!(flags.contains(rustix::fs::OFlags::RDWR));
+    }
 
     #[test]
     fn new_directories_are_synced_again_after_a_failed_sync() {

@@ -322,6 +322,12 @@ impl Wal {
             let fits = bytes <= standard.data_bytes && entries <= u64::from(standard.slots);
             fits && self.disk.free_bytes(&self.dir).is_ok_and(|free| free >= needed)
         };
+        if self.disk.is_copy_on_write(&self.dir) {
+            // The blocks of a segment or a spare are not written again, so they are no reserve.
+            let needed = bytes.saturating_add(SEGMENT_MARGIN_BYTES);
+            let has_space = self.disk.free_bytes(&self.dir).is_ok_and(|free| free >= needed);
+            return has_space && (fits_active || can_create());
+        }
         // A locked spare is not finished.
         fits_active || self.preallocated.try_lock().is_some_and(|slot| slot.as_ref().is_some_and(fits)) || can_create()
     }

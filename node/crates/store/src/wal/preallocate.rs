@@ -8,6 +8,7 @@
 //! the rest of a new file reads as zeros too. A log that outruns them has the slower syncs.
 //!
 //! The spare is also the log's reserve on a full disk, because its blocks are allocated. So a restart keeps it.
+//! On a copy-on-write file system it reserves nothing.
 
 use std::io;
 use std::path::Path;

@@ -142,6 +142,11 @@ impl FaultyDisk {
         self.medium.lock().free_files.insert(dir.to_owned(), count);
     }
 
+    /// Changes only what is reported.
+    pub fn report_copy_on_write(&self) {
+        self.medium.lock().is_copy_on_write = true;
+    }
+
     /// Limits the sum of all file lengths, without holes. Beyond it, writes fail with ENOSPC.
     pub fn set_capacity_bytes(&self, bytes: u64) {
         self.medium.lock().capacity_bytes = bytes;

@@ -150,6 +150,7 @@ pub(super) struct Medium {
     /// Free bytes and files, of directories on separate file systems.
     pub free_bytes: BTreeMap<PathBuf, u64>,
     pub free_files: BTreeMap<PathBuf, u64>,
+    pub is_copy_on_write: bool,
     /// Changes until the power fails, if it does.
     pub changes_until_power_loss: Option<u64>,
     pub sync_faults: SyncFault,
@@ -177,6 +178,7 @@ impl Medium {
             capacity_bytes: 1 << 40,
             free_bytes: BTreeMap::new(),
             free_files: BTreeMap::new(),
+            is_copy_on_write: false,
             changes_until_power_loss: None,
             sync_faults: SyncFault::Never,
             write_error: None,

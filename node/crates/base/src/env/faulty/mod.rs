@@ -173,6 +173,10 @@ impl Disk for FaultyDisk {
         Ok(medium.capacity_bytes.saturating_sub(medium.used_bytes()))
     }
 
+    fn is_copy_on_write(&self, _dir: &Path) -> bool {
+        self.medium.lock().is_copy_on_write
+    }
+
     fn free_files(&self, dir: &Path) -> io::Result<Option<u64>> {
         Ok(self.medium.lock().free_files.get(dir).copied())
     }

@@ -153,6 +153,10 @@ fn reserve_is_the_space_already_allocated() {
     let log = voted(&disk);
     while log.preallocate_next().unwrap() != PreallocationStep::Done {}
     assert!(log.has_reserve_for(8, 20), "the disk would not give it back after a restart");
+    disk.report_copy_on_write();
+    assert!(!log.has_reserve_for(1, 1), "each write needs new blocks");
+    disk.set_free_bytes(Path::new(DIR), 32 << 20);
+    assert!(log.has_reserve_for(8, 20));
 }
 
 /// A log with this many purged segments, and a handle of its own for each of their files.
