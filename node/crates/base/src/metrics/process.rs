@@ -10,8 +10,6 @@ use rustix::fs::{Mode, OFlags, RawDir};
 
 /// Unit of times in `/proc/*/stat`: always 100 per second in user space.
 const TICKS_PER_SECOND: f64 = 100.0;
-/// Unit of sizes in `/proc/self/statm`, on all platforms with releases.
-const PAGE_BYTES: u64 = 4096;
 /// Larger than any file read here.
 const FILE_BYTES_MAX: usize = 16 * 1024;
 
@@ -26,7 +24,7 @@ pub struct ProcessUsage {
 impl ProcessUsage {
     /// `None` without `/proc`, or without a free file descriptor.
     pub fn read() -> Option<Self> {
-        Some(Self { cpu_seconds: cpu_seconds()?, resident_bytes: memory_bytes(1)? as u64 })
+        Some(Self { cpu_seconds: cpu_seconds()?, resident_bytes: memory_bytes("VmRSS")? as u64 })
     }
 }
 
@@ -34,8 +32,8 @@ impl ProcessUsage {
 pub fn append(text: &mut String) {
     let values = [
         ("process_cpu_seconds_total", "counter", "CPU time spent, in seconds.", cpu_seconds()),
-        ("process_resident_memory_bytes", "gauge", "Resident memory in bytes.", memory_bytes(1)),
-        ("process_virtual_memory_bytes", "gauge", "Virtual memory in bytes.", memory_bytes(0)),
+        ("process_resident_memory_bytes", "gauge", "Resident memory in bytes.", memory_bytes("VmRSS")),
+        ("process_virtual_memory_bytes", "gauge", "Virtual memory in bytes.", memory_bytes("VmSize")),
         ("process_open_fds", "gauge", "Open file descriptors.", open_files()),
         ("process_max_fds", "gauge", "Maximum number of open file descriptors.", open_files_max()),
         ("os_fd_used", "gauge", "Open file descriptors, by etcd's name.", open_files()),
@@ -56,16 +54,17 @@ pub fn memory_limit_bytes() -> Option<u64> {
 }
 
 fn memory_limit_in(read: impl Fn(&str) -> Option<String>) -> Option<u64> {
-    let kib = read("/proc/meminfo")?.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<u64>().ok()?;
-    let mut bytes = kib * 1024;
+    let mut bytes = size_in(&read("/proc/meminfo")?, "MemTotal")?;
     for line in read("/proc/self/cgroup").unwrap_or_default().lines() {
-        let (root, group, file) = match line.split_once(':').and_then(|(_number, rest)| rest.split_once(':')) {
-            Some(("", group)) => ("/sys/fs/cgroup", group, "memory.max"),
-            Some(("memory", group)) => ("/sys/fs/cgroup/memory", group, "memory.limit_in_bytes"),
+        let (root, group, files) = match line.split_once(':').and_then(|(_number, rest)| rest.split_once(':')) {
+            // Above `memory.high`, the kernel slows the process down until it misses heartbeats.
+            Some(("", group)) => ("/sys/fs/cgroup", group, &["memory.max", "memory.high"][..]),
+            Some(("memory", group)) => ("/sys/fs/cgroup/memory", group, &["memory.limit_in_bytes"][..]),
             _ => continue,
         };
-        let limit = |group: &Path| read(&format!("{root}{}", group.join(file).display()))?.trim().parse().ok();
-        bytes = Path::new(group).ancestors().filter_map(limit).fold(bytes, u64::min);
+        let paths = Path::new(group).ancestors().flat_map(|group| files.iter().map(move |file| group.join(file)));
+        let limits = paths.filter_map(|path| read(&format!("{root}{}", path.display()))?.trim().parse::<u64>().ok());
+        bytes = limits.fold(bytes, u64::min);
     }
     Some(bytes)
 }
@@ -103,9 +102,15 @@ fn started_at() -> Option<f64> {
     Some(boot + after_boot)
 }
 
-fn memory_bytes(field: usize) -> Option<f64> {
-    let pages: u64 = read("/proc/self/statm")?.split_whitespace().nth(field)?.parse().ok()?;
-    Some((pages * PAGE_BYTES) as f64)
+/// Not from `statm`, which counts pages, whose size differs between kernels.
+fn memory_bytes(name: &str) -> Option<f64> {
+    Some(size_in(&read("/proc/self/status")?, name)? as f64)
+}
+
+/// The bytes in a line like `VmRSS:   12 kB`.
+fn size_in(text: &str, name: &str) -> Option<u64> {
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+    Some(value.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1024)
 }
 
 fn open_files() -> Option<f64> {
@@ -167,14 +172,15 @@ mod tests {
                     "/proc/self/cgroup" => groups,
                     "/sys/fs/cgroup/pod/member/memory.max" => "max\n",
                     "/sys/fs/cgroup/pod/memory.max" => "2000\n",
+                    "/sys/fs/cgroup/pod/throttled/memory.high" => "1000\n",
                     "/sys/fs/cgroup/memory/memory.limit_in_bytes" => "3000\n",
                     _ => return None,
                 }))
             })
         };
         assert_eq!(
-            ["0::/", "0::/pod/member", "5:cpu:/pod\n4:memory:/docker/1"].map(limit),
-            [8192, 2000, 3000].map(Some)
+            ["0::/", "0::/pod/member", "0::/pod/throttled", "5:cpu:/pod\n4:memory:/docker/1"].map(limit),
+            [8192, 2000, 1000, 3000].map(Some)
         );
         assert!(memory_limit_bytes().is_some());
     }
