@@ -113,10 +113,8 @@ async fn serve(config: Config, journal: Journal, stop_trigger: StopTrigger) -> u
             return EXIT_START_FAILED;
         }
     };
-    let tracer = config.traces.as_ref().and_then(|traces| {
-        let installed = traces::install(traces, &config.settings);
-        installed.inspect_err(|error| tracing::error!(%error, "trace export unavailable")).ok()
-    });
+    let installed = traces::install(&config.traces, &config.settings);
+    let tracer = installed.inspect_err(|error| tracing::error!(%error, "trace export unavailable")).ok().flatten();
     let io = Io { journal: Some(journal), tracer, ..Io::real() };
     io.halt.supervise("reload", reloading);
     let starting = Node::start(config.settings, io);

@@ -415,7 +415,7 @@ pub(super) struct LoggingFlags {
     /// stderr, stdout, or files with a path
     #[arg(long, value_name = "OUTPUT,...", value_parser = logging::log_outputs, default_value = "stderr")]
     pub log_outputs: LogOutputs,
-    /// OpenTelemetry collector, like http://localhost:4317 [default: none]
+    /// OpenTelemetry collector, like http://localhost:4317 [default: OTEL_EXPORTER_OTLP_ENDPOINT]
     #[arg(long, value_name = "URL", value_parser = logging::traces_endpoint)]
     pub traces_endpoint: Option<String>,
     /// Sampled requests among those that have no trace context of their client

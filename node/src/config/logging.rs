@@ -58,9 +58,8 @@ pub(super) fn log_filter(text: &str) -> Result<String, InvalidValue> {
     Ok(filter)
 }
 
-pub(super) fn traces(flags: &LoggingFlags) -> Option<TraceConfig> {
-    let endpoint = flags.traces_endpoint.clone().filter(|endpoint| !endpoint.is_empty())?;
-    Some(TraceConfig { endpoint, sampled_per_million: flags.traces_per_million })
+pub(super) fn traces(flags: &LoggingFlags) -> TraceConfig {
+    TraceConfig { endpoint: flags.traces_endpoint.clone(), sampled_per_million: flags.traces_per_million }
 }
 
 /// Empty means off.

@@ -67,7 +67,7 @@ pub fn all_peer_urls_by_name(initial_cluster: &str) -> Result<BTreeMap<String, V
 pub struct Config {
     pub settings: Settings,
     pub log: LogConfig,
-    pub traces: Option<TraceConfig>,
+    pub traces: TraceConfig,
     /// Warnings for the log, such as settings without effect.
     pub warnings: Vec<String>,
 }
@@ -82,8 +82,8 @@ pub struct LogConfig {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceConfig {
-    /// Of a collector that takes OTLP over gRPC.
-    pub endpoint: String,
+    /// Of a collector that takes OTLP over gRPC. Empty means off; `None` leaves it to the `OTEL_*` variables.
+    pub endpoint: Option<String>,
     /// Of the requests without a trace context.
     pub sampled_per_million: u64,
 }

@@ -7,7 +7,8 @@ use std::process::Command;
 pub fn command(program: &Path) -> Command {
     let mut command = Command::new(program);
     let names = std::env::vars_os().map(|(name, _)| name);
-    let is_setting = |name: &str| ["ETCD", "HOLDFAST", "KUBERNETES_"].iter().any(|prefix| name.starts_with(prefix));
+    let is_setting =
+        |name: &str| ["ETCD", "HOLDFAST", "KUBERNETES_", "OTEL_"].iter().any(|prefix| name.starts_with(prefix));
     names.filter(|name| is_setting(&name.to_string_lossy())).for_each(|name| {
         command.env_remove(name);
     });
