@@ -22,6 +22,7 @@ config: {}
 persistence:
   # Like 20Gi, 500GB or 1.5Ti. The quota is a tenth of it, unless `config` has quota-backend-bytes.
   size: 20Gi
+  # Default: global.storageClass, or else that of the Kubernetes cluster.
   storageClass: ""
 
 # No limit for the CPU, because a throttled member misses heartbeats. The caches follow the limit of the memory.
@@ -33,6 +34,8 @@ zones:
   # required: a member runs only on a node with the label topology.kubernetes.io/zone, and zones differ by one member at
   # most. preferred: members also run where that is impossible.
   spread: required
+  # With `required`: the members wait for this many zones, and do not share one meanwhile. Lower it if you have fewer.
+  minimum: 3
   # node: read the label of the node, which takes a ClusterRole. pod: read the pod's, which Kubernetes 1.35 sets.
   source: node
 
@@ -148,6 +151,7 @@ extraVolumeMounts: []
 # Of all pods.
 nodeSelector: {}
 tolerations: []
+# On OpenShift, which assigns the ids, those that are 2379 are left out.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 2379
@@ -155,3 +159,15 @@ podSecurityContext:
   fsGroup: 2379
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: { type: RuntimeDefault }
+
+# Shared with a parent chart.
+global:
+  # Replaces the registry of image.repository.
+  imageRegistry: ""
+  # Beside image.pullSecrets.
+  imagePullSecrets: []
+  # Also under the name defaultStorageClass.
+  storageClass: ""
+  compatibility:
+    # auto: if the cluster has OpenShift's API. Or force, or disabled.
+    openshift: { adaptSecurityContext: auto }

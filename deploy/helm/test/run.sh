@@ -12,7 +12,7 @@ shopt -s inherit_errexit
 cd "$(dirname "$0")/../../.."
 
 readonly here=deploy/helm/test chart=deploy/helm/holdfast
-readonly all_steps=(render secure template region migrate
+readonly all_steps=(render placement secure template region migrate
     install drill leader volume upgrade scale drain zone pods snapshot quorum restore)
 export BIN=${BIN:-target/debug} KUBE_DIR=$PWD/target/helm-test PATH=$PATH:$PWD/target/tools
 results=()
@@ -131,7 +131,7 @@ finish() {
 for step; do [[ " ${all_steps[*]} " = *" $step "* ]] || fail "unknown step $step; there are: ${all_steps[*]}"; done
 start_cluster
 for step; do
-    [[ $step =~ ^(render|secure|template|region|migrate|install)$ ]] || helm status holdfast >/dev/null 2>&1 || step_install
+    [[ $step =~ ^(render|placement|secure|template|region|migrate|install)$ ]] || helm status holdfast >/dev/null 2>&1 || step_install
     note "== $step"
     "step_$step"
 done

@@ -64,6 +64,13 @@ step_render() {
     prints 'excludes init.restore' helm template db "$chart" --set init.follow.from=/a,init.restore.from=/a
     prints 'archive of its own' helm template db "$chart" --set init.follow.from=/a,archive.url=/a/
     prints 'set auth.existingSecret' helm template db "$chart" --set init.follow.from=/a
+    prints 'image: "mirror:5000/team/holdfast:' \
+        helm template db "$chart" --set global.imageRegistry=mirror:5000,image.repository=ghcr.io/team/holdfast
+    prints 'storageClassName: fast' helm template db "$chart" --set global.storageClass=fast
+    prints 'storageClassName: own' helm template db "$chart" --set global.storageClass=fast,persistence.storageClass=own
+    prints 'name: login' helm template db "$chart" --set 'global.imagePullSecrets={login}'
+    helm template db "$chart" --api-versions security.openshift.io/v1 >"$KUBE_DIR/openshift.yaml"
+    ! grep -E '(runAsUser|runAsGroup|fsGroup):' "$KUBE_DIR/openshift.yaml" || fail "OpenShift rejects fixed ids"
 
     manager=$(module_dir github.com/cert-manager/cert-manager@v1.19.1)
     prometheus=$(module_dir github.com/prometheus-operator/prometheus-operator@v0.86.1)/example/prometheus-operator-crd
@@ -80,6 +87,30 @@ step_render() {
         kubectl create --dry-run=client --filename - --output 'jsonpath={.spec}' >"$KUBE_DIR/rules.json"
     promtool check rules "$KUBE_DIR/rules.json"
     ! grep -Eo 'journalctl|systemctl|"command":"[^k][^"]*' "$KUBE_DIR/rules.json" || fail "an alert is not for pods"
+}
+
+# A release of its own on nodes of too few zones, with ids like those that OpenShift assigns.
+step_placement() {
+    local own=(--selector 'app.kubernetes.io/instance=few,app.kubernetes.io/component=member') before
+    local ids=podSecurityContext.runAsUser=1000650000,podSecurityContext.runAsGroup=0,podSecurityContext.fsGroup=1000650000
+    change() { helm upgrade few "$chart" --reset-then-reuse-values "$@" >/dev/null; }
+    nodes() { kubectl get pods "${own[@]}" --output 'jsonpath={.items[*].spec.nodeName}' | xargs -n1 | sort | xargs; }
+
+    kubectl taint node c closed=true:NoSchedule
+    helm install few "$chart" --values "$here/values.yaml" --set "archive.url=,$ids" >/dev/null
+    eventually 180 prints 'Waiting .*has no node.*topology spread' kubectl events --for "$(job few-holdfast)"
+    prints '^a b$' nodes
+
+    # The global class must not change the claims of a release that exists.
+    change --set zones.minimum=2,global.storageClass=other "${wait[@]}"
+    prints '^a [ab] b$' nodes
+
+    before=$(uids "${own[@]}")
+    change --set zones.minimum=3
+    eventually 120 prints 'Failed .*set zones.minimum=2' kubectl describe "$(job few-holdfast)"
+    [ "$(uids "${own[@]}")" = "$before" ] || fail "a pod was restarted that gets no node"
+    helm uninstall few --wait
+    kubectl taint node c closed-
 }
 
 step_install() {

@@ -18,7 +18,23 @@ Begins each template. Turns on client TLS and authentication unless they are set
 {{- end }}
 
 {{- define "holdfast.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- $repository := .Values.image.repository -}}
+{{- with (.Values.global).imageRegistry -}}
+  {{- /* The first part of a name is a registry if it looks like a host. */ -}}
+  {{- $repository = print (trimSuffix "/" .) "/" (regexReplaceAll "^(localhost|[^/]*[.:][^/]*)/" $repository "") -}}
+{{- end -}}
+{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end }}
+
+{{/* The class of a StatefulSet's claims cannot change, so a global one applies only to a new release. */}}
+{{- define "holdfast.storageClass" -}}
+{{- $global := (.Values.global).storageClass | default (.Values.global).defaultStorageClass -}}
+{{- if $global -}}
+  {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "holdfast.name" .) -}}
+    {{- $global = (first .spec.volumeClaimTemplates).spec.storageClassName -}}
+  {{- end -}}
+{{- end -}}
+{{ .Values.persistence.storageClass | default $global | default "" }}
 {{- end }}
 
 {{/* Without the chart's version, which would restart the members at each upgrade of the chart. */}}

@@ -2,11 +2,11 @@
 {{- define "holdfast.podSpec" -}}
 # Kubernetes would set HOLDFAST_PORT and the like, which are no settings.
 enableServiceLinks: false
-securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
-{{- with .Values.image.pullSecrets }}
+securityContext: {{- include "holdfast.podSecurityContext" . | nindent 2 }}
+{{- with concat (.Values.image.pullSecrets | default list) ((.Values.global).imagePullSecrets | default list) }}
 imagePullSecrets:
   {{- range . }}
-  - name: {{ . }}
+  - name: {{ if kindIs "map" . }}{{ .name }}{{ else }}{{ . }}{{ end }}
   {{- end }}
 {{- end }}
 {{- with .Values.nodeSelector }}
@@ -15,6 +15,18 @@ nodeSelector: {{- toYaml . | nindent 2 }}
 {{- with .Values.tolerations }}
 tolerations: {{- toYaml . | nindent 2 }}
 {{- end }}
+{{- end }}
+
+{{/* OpenShift gives each namespace a range of ids, and rejects others. Ids that the user has chosen stay. */}}
+{{- define "holdfast.podSecurityContext" -}}
+{{- $context := .Values.podSecurityContext | default dict -}}
+{{- $mode := (((.Values.global).compatibility).openshift).adaptSecurityContext | default "auto" -}}
+{{- if or (eq $mode "force") (and (eq $mode "auto") (.Capabilities.APIVersions.Has "security.openshift.io/v1")) -}}
+  {{- range list "runAsUser" "runAsGroup" "fsGroup" -}}
+    {{- if eq (get $context . | int) 2379 }}{{ $context = omit $context . }}{{ end -}}
+  {{- end -}}
+{{- end -}}
+{{ toYaml $context }}
 {{- end }}
 
 {{- define "holdfast.container" -}}

@@ -75,6 +75,8 @@ spec:
           env:
             {{- $endpoints := include "holdfast.memberUrls" (list . "holdfast.clientUrl") }}
             {{- include "holdfast.ctlEnv" (list . $endpoints) | nindent 12 }}
+            # For its Events.
+            - { name: JOB_UID, valueFrom: { fieldRef: { fieldPath: "metadata.labels['batch.kubernetes.io/controller-uid']" } } }
           volumeMounts: {{- include "holdfast.tlsMounts" . | indent 12 }}
       volumes: {{- include "holdfast.tlsVolumes" . | indent 8 }}
 ---
@@ -83,6 +85,7 @@ rules:
   - { apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}], verbs: [get] }
   - { apiGroups: [apps], resources: [statefulsets/scale], resourceNames: [{{ $name }}], verbs: [patch] }
   - { apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-cluster], verbs: [get, create, patch] }
+  - { apiGroups: [""], resources: [events], verbs: [create] }
   - apiGroups: [""]
     resources: [pods]
     resourceNames: {{ $pods }}

@@ -60,6 +60,12 @@ spec:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: {{ eq .Values.zones.spread "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
+          {{- if eq .Values.zones.spread "required" }}
+          # Only zones that have nodes count. Without this, all members could get their volumes in the first one.
+          minDomains: {{ .Values.zones.minimum | default 3 }}
+          {{- end }}
+          # A zone whose nodes are all closed to the members would keep the other zones at one member each.
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {{- include "holdfast.memberLabels" . | nindent 14 }}
       affinity:
@@ -197,7 +203,7 @@ spec:
       metadata: { name: data }
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with .Values.persistence.storageClass }}
+        {{- with include "holdfast.storageClass" . }}
         storageClassName: {{ . }}
         {{- end }}
         resources:

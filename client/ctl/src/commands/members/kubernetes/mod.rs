@@ -3,6 +3,7 @@
 //! ```text
 //! reconcile     the Job that creates the cluster, changes its members and restarts their pods: observes and acts
 //! plan          its decisions
+//! events        its reasons to wait or fail, as Events
 //! secrets       the Job that keeps CAs, certificates and root's password in Secrets
 //! certificates  issues those certificates
 //! api           the Kubernetes API
@@ -10,6 +11,7 @@
 
 mod api;
 mod certificates;
+mod events;
 mod plan;
 mod reconcile;
 mod secrets;

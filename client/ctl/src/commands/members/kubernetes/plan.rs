@@ -4,6 +4,8 @@
 //! - A member that runs is restarted or decommissioned only while all members that stay are ready.
 //! - An outdated pod that is down is restarted at once, because the new template may be its repair.
 
+use std::collections::BTreeSet;
+
 use holdfast_client::proto::v1::topology_member::Role;
 use holdfast_client::proto::v1::{TopologyMember, TopologyResponse};
 
@@ -38,11 +40,15 @@ pub(super) struct Pod {
     pub(super) is_outdated: bool,
     /// The clients' Service no longer selects it.
     pub(super) is_retired: bool,
+    /// The scheduler's reason, while no node accepts the pod.
+    pub(super) unscheduled_because: Option<String>,
 }
 
 pub(super) struct Observed {
     /// By ordinal, one for each replica of the StatefulSet.
     pub(super) pods: Vec<Pod>,
+    /// With fewer zones than this, the StatefulSet's template allows one pod in each.
+    pub(super) zones_min: usize,
     /// All pods have been ready for the StatefulSet's `minReadySeconds`.
     pub(super) are_pods_available: bool,
     /// The error is why no member has answered.
@@ -95,6 +101,15 @@ impl Desired<'_> {
             .parse()
             .ok()
             .filter(|at| *at < REPLICAS_MAX)
+    }
+
+    /// Adds the likely cause to a reason to wait.
+    pub(super) fn with_unscheduled_pod(&self, reason: String, observed: &Observed) -> String {
+        let mut pods = observed.pods.iter().enumerate();
+        let Some((ordinal, cause)) = pods.find_map(|(at, pod)| Some((at, pod.unscheduled_because.as_ref()?))) else {
+            return reason;
+        };
+        format!("{reason}; pod {} has no node (see docs/start/helm.md#zones): {cause}", self.pod_name(ordinal))
     }
 
     pub(super) fn next_step(&self, observed: &Observed) -> Step {
@@ -160,6 +175,15 @@ impl Desired<'_> {
         let Some(&(ordinal, member)) = outdated.max_by_key(|(ordinal, it)| (it.role() != Role::Leader, ordinal)) else {
             return Step::Done;
         };
+        let zones: BTreeSet<&str> = members.iter().map(|(_, member)| member.zone.as_str()).collect();
+        // The pod would not start again, because its volume ties it to a zone that has another member.
+        if zones.len() < observed.zones_min.min(members.len()) {
+            let count = zones.len();
+            return Step::Fail(format!(
+                "too few zones: the members are in {count}, and a restarted pod would get no node; set \
+                 zones.minimum={count}, or see docs/start/helm.md#zones"
+            ));
+        }
         if !observed.are_pods_available {
             return Step::Wait("a pod has only just become ready".to_owned());
         }
@@ -189,7 +213,13 @@ mod tests {
                 () if has("down") || has("behind") || has("outside") => PodStatus::NotReady,
                 () => PodStatus::Ready,
             };
-            pods.push(Pod { uid: String::new(), status, is_outdated: has("old"), is_retired: has("retired") });
+            pods.push(Pod {
+                uid: String::new(),
+                status,
+                is_outdated: has("old"),
+                is_retired: has("retired"),
+                unscheduled_because: None,
+            });
             let member = TopologyMember {
                 id: 100 + ordinal as u64,
                 name: desired(0).pod_name(ordinal),
@@ -205,7 +235,7 @@ mod tests {
         let availability = if words.contains("leader") { Availability::Available } else { Availability::NoQuorum };
         let (availability, summary) = (availability.into(), "no quorum".into());
         let topology = Ok(TopologyResponse { members, availability, summary, ..Default::default() });
-        Observed { pods, are_pods_available: !words.contains("new"), topology, is_initialized: true }
+        Observed { pods, zones_min: 0, are_pods_available: !words.contains("new"), topology, is_initialized: true }
     }
 
     fn wait(reason: &str) -> Step {
@@ -234,6 +264,21 @@ mod tests {
             assert_eq!(desired(3).next_step(&observed(pods)), expected, "{pods}");
         }
         assert_eq!(desired(1).next_step(&observed("leader+old")), restart(0, None));
+    }
+
+    #[test]
+    fn pod_that_would_get_no_node_is_not_restarted() {
+        let step = |zones_min, zones: &str| {
+            let mut observed = Observed { zones_min, ..observed("leader+old old old") };
+            for (member, zone) in observed.topology.as_mut().unwrap().members.iter_mut().zip(zones.split(' ')) {
+                member.zone = zone.to_owned();
+            }
+            desired(3).next_step(&observed)
+        };
+        assert!(matches!(step(3, "a a b"), Step::Fail(reason) if reason.contains("zones.minimum=2")));
+        for (zones_min, zones) in [(3, "a b c"), (2, "a a b"), (5, "a b c"), (0, "a a a")] {
+            assert_eq!(step(zones_min, zones), restart(2, None), "{zones_min}: {zones}");
+        }
     }
 
     #[test]

@@ -14,6 +14,7 @@ use holdfast_client::proto::v1::replication_status::Role;
 use serde_json::{Value, json};
 
 use super::api::{Api, text};
+use super::events::Events;
 use super::plan::{Desired, Observed, Pod, PodStatus, Step};
 use super::{Waiting, kept_metadata};
 use crate::commands::members::init::{Attempt, InitArgs, ROOT, parse_cluster_id, try_initialize};
@@ -78,20 +79,38 @@ struct Reconciler<'a> {
 }
 
 pub(super) async fn reconcile(session: &Session, api: &Api, args: &ReconcileArgs) -> Result<(), Failure> {
+    let mut events = Events::new(api, &args.job);
+    let result = run_rounds(session, api, args, &mut events).await;
+    if let Err(failure) = &result {
+        events.report_failure(failure.message()).await;
+    }
+    result
+}
+
+async fn run_rounds(
+    session: &Session,
+    api: &Api,
+    args: &ReconcileArgs,
+    events: &mut Events<'_>,
+) -> Result<(), Failure> {
     args.init.root_password(session)?;
     let desired = Desired { name: &args.name, replicas: args.replicas.into(), peer_url: &args.peer_url };
     let mut reconciler = Reconciler { session, api, args, desired, was_current_job: false, is_initialized: false };
     let mut waiting = Waiting::new(args.job_timeout);
     loop {
-        match reconciler.run_round().await {
+        let reason = match reconciler.run_round().await {
             Ok(Progress::Changed(change)) => {
                 line(&change)?;
+                events.record_progress();
                 waiting.check_deadline(&change)?;
+                continue;
             }
-            Ok(Progress::Waiting(reason)) => waiting.wait(&reason).await?,
             Ok(Progress::Ended(result)) => return line(&result?),
-            Err(failure) => waiting.wait(&with_advice(failure.message())).await?,
-        }
+            Ok(Progress::Waiting(reason)) => reason,
+            Err(failure) => with_advice(failure.message()),
+        };
+        events.report_wait(&reason).await;
+        waiting.wait(&reason).await?;
     }
 }
 
@@ -129,13 +148,18 @@ impl Reconciler<'_> {
             return Ok(Progress::Waiting("the StatefulSet's status is outdated".to_owned()));
         }
         let are_pods_available = set["status"]["availableReplicas"] == set["spec"]["replicas"];
+        let spread = &set["spec"]["template"]["spec"]["topologySpreadConstraints"][0];
         let observed = Observed {
             pods: self.pods(&set).await?,
+            zones_min: spread["minDomains"].as_u64().unwrap_or(0) as usize,
             are_pods_available,
             topology,
             is_initialized: self.is_initialized,
         };
-        self.take_step(&set, &observed).await
+        Ok(match self.take_step(&set, &observed).await? {
+            Progress::Waiting(reason) => Progress::Waiting(self.desired.with_unscheduled_pod(reason, &observed)),
+            progress => progress,
+        })
     }
 
     fn record_name(&self) -> String {
@@ -288,15 +312,17 @@ impl Reconciler<'_> {
 /// `pod` is null if it does not exist.
 fn read_pod(pod: &Value, set: &Value) -> Pod {
     let metadata = &pod["metadata"];
-    let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
+    let conditions = || pod["status"]["conditions"].as_array().into_iter().flatten();
     let status = if pod.is_null() || !metadata["deletionTimestamp"].is_null() {
         PodStatus::Missing
-    } else if conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True") {
+    } else if conditions().any(|condition| condition["type"] == "Ready" && condition["status"] == "True") {
         PodStatus::Ready
     } else {
         PodStatus::NotReady
     };
     let is_outdated = metadata["labels"]["controller-revision-hash"] != set["status"]["updateRevision"];
     let is_retired = metadata["labels"][SERVING_LABEL] == "false";
-    Pod { uid: text(&metadata["uid"]).to_owned(), status, is_outdated, is_retired }
+    let unscheduled = conditions().find(|it| it["type"] == "PodScheduled" && it["status"] == "False");
+    let unscheduled_because = unscheduled.map(|condition| text(&condition["message"]).to_owned());
+    Pod { uid: text(&metadata["uid"]).to_owned(), status, is_outdated, is_retired, unscheduled_because }
 }
