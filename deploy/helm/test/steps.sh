@@ -420,7 +420,8 @@ step_migrate() {
     on_new put key second
     prints '^second$' on_etcd --user "root:$password" get key
 
-    on_new migrate cutover
+    # Debian's etcd 3.4 has no other client here.
+    on_new migrate cutover --etcd-is-isolated
     prints 'corrupt cluster' on_etcd --user "root:$password" put key lost
     on_new migrate finish
     prints '^second$' on_new get key
