@@ -99,11 +99,11 @@ step_placement() {
     kubectl taint node c closed=true:NoSchedule
     helm install few "$chart" --values "$here/values.yaml" --set "archive.url=,$ids" >/dev/null
     eventually 180 prints 'Waiting .*has no node.*topology spread' kubectl events --for "$(job few-holdfast)"
-    prints '^a b$' nodes
+    [ "$(nodes)" = 'a b' ] || fail "two members share a zone: $(nodes)"
 
     # The global class must not change the claims of a release that exists.
     change --set zones.minimum=2,global.storageClass=other "${wait[@]}"
-    prints '^a [ab] b$' nodes
+    [[ $(nodes) = a\ [ab]\ b ]] || fail "not in two zones: $(nodes)"
 
     before=$(uids "${own[@]}")
     change --set zones.minimum=3
