@@ -27,7 +27,8 @@ use holdfast_store::storage::View;
 use tonic::Request;
 
 use super::leader::{Leader, Task};
-use super::source::{Connection, Pacer, within};
+use super::pacer::Pacer;
+use super::source::{Connection, within};
 use super::{CALL_TIMEOUT, MigrationError, read_state};
 use crate::archive::{ArchiveError, Progress, Workspace};
 use crate::etcd_snapshot::{DigestCheck, SnapshotError, SnapshotReader};
@@ -99,8 +100,19 @@ impl Leader<'_> {
         }
     }
 
-    /// The member of `connection` must have been probed, so that the snapshot is not older than this cluster.
-    pub async fn download(&self, connection: &Connection) -> Result<SnapshotReader, MigrationError> {
+    pub async fn download(&self) -> Result<SnapshotReader, MigrationError> {
+        // Its member has passed a probe, so the snapshot is not older than this cluster.
+        let connection = self.source.connect().await?;
+        let pacer = Pacer::new(self.source.settings.bytes_per_s_max);
+        let downloading = Box::pin(self.download_from(&connection, &pacer));
+        // Clients wait for the later snapshots: for their keys, or for a change of their permissions.
+        match self.migrator.row().copy_steps {
+            0 => pacer.adapt_during(&self.source, &connection.endpoint, downloading).await,
+            _ => downloading.await,
+        }
+    }
+
+    async fn download_from(&self, connection: &Connection, pacer: &Pacer) -> Result<SnapshotReader, MigrationError> {
         let mut client = MaintenanceClient::new(connection.channel.clone());
         let opening = client.snapshot(connection.request(Request::new(SnapshotRequest {}))).boxed();
         let mut parts = within(Deadline::after(PART_TIMEOUT), opening).await?.into_inner();
@@ -109,7 +121,7 @@ impl Leader<'_> {
             it.disk.create_dir_all(&it.dir)?;
             Ok(it.disk.open(&it.dir.join(FILE_NAME), OpenMode::CreateNew)?)
         };
-        let (file, mut pacer) = (self.workspace.run(create).await?, Pacer::new(&self.source));
+        let file = self.workspace.run(create).await?;
         let (mut buffer, mut offset, mut is_complete) = (Vec::new(), 0, false);
         while !is_complete {
             let next = within(Deadline::after(PART_TIMEOUT), parts.message()).await?;

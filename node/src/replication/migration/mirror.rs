@@ -121,7 +121,7 @@ impl Leader<'_> {
     pub async fn copy_users(&self) -> Result<Arc<SnapshotReader>, MigrationError> {
         // First, so that a change during the download causes another one.
         let version = self.source.users_version(Deadline::after(CALL_TIMEOUT)).await?;
-        let file = Arc::new(self.download(&self.source.connect().await?).await?);
+        let file = Arc::new(self.download().await?);
         if version != self.migrator.row().users_version {
             let file = Arc::clone(&file);
             let read = move || {

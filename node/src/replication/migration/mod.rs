@@ -14,6 +14,7 @@
 //!     cutover.rs                                       one attempt, and the time after it
 //!   fence.rs                                         stops the source's writes
 //!   login.rs                                         keeps the login for the source out of the log
+//!   pacer.rs                                         limits the rate of large reads
 //!   source.rs                                        connections
 //! ```
 
@@ -27,6 +28,7 @@ mod forward;
 mod leader;
 mod login;
 mod mirror;
+mod pacer;
 mod source;
 mod verify;
 

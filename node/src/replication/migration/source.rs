@@ -445,19 +445,3 @@ impl Source {
         Err(failure.into())
     }
 }
-
-/// Limits the rate at which snapshots and comparisons read the source.
-pub(super) struct Pacer(rt::TokenBucket);
-
-impl Pacer {
-    pub fn new(source: &Source) -> Self {
-        Self(rt::TokenBucket::new(source.settings.bytes_per_s_max, rt::now()))
-    }
-
-    pub async fn wait_after(&mut self, bytes: usize) {
-        self.0.take(bytes);
-        if let Some(delay) = self.0.time_to_token(rt::now()) {
-            rt::sleep(delay).await;
-        }
-    }
-}

@@ -4,6 +4,7 @@
 //! pages with an open end would take quadratic time.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use holdfast_base::types::{KeyRange, Revision};
@@ -17,7 +18,8 @@ use holdfast_store::policy::{range_of_prefix, to_key_range};
 use holdfast_store::storage::View;
 
 use super::leader::Leader;
-use super::source::Pacer;
+use super::pacer::Pacer;
+use super::source::{Connection, Source};
 use super::{CALL_TIMEOUT, DOC, MigrationError, Migrator, read_state};
 use crate::archive::Progress;
 use crate::member::{Deadline, RequestError};
@@ -55,7 +57,23 @@ impl Migrator {
     /// Records the result if all keys are equal.
     async fn compare(&self, row: &Migration, revision: i64, progress: &Progress) -> Result<(), MigrationError> {
         let source = self.source().await?;
-        let (all, mut pacer) = (range_of_prefix(&row.prefix()), Pacer::new(&source));
+        let pacer = Pacer::new(source.settings.bytes_per_s_max);
+        let endpoint_of = |connection: Connection, _| std::future::ready(Ok(connection.endpoint));
+        let endpoint = source.read_with(Deadline::after(CALL_TIMEOUT), endpoint_of).await?;
+        let comparing = Box::pin(self.compare_pages(&source, revision, &pacer, progress));
+        pacer.adapt_during(&source, &endpoint, comparing).await?;
+        let unix_ms = self.now_unix_ms();
+        self.propose(row.generation, Change::Compared(BaseComparison { unix_ms, revision, is_equal: true })).await
+    }
+
+    async fn compare_pages(
+        &self,
+        source: &Arc<Source>,
+        revision: i64,
+        pacer: &Pacer,
+        progress: &Progress,
+    ) -> Result<(), MigrationError> {
+        let all = range_of_prefix(&source.settings.prefix);
         let or_lowest = |key: Bytes| if key.is_empty() { Bytes::from_static(b"\0") } else { key };
         progress.begin("comparing", 0);
         let mut from = Some(all.start.clone());
@@ -73,8 +91,7 @@ impl Migrator {
             progress.advance(bytes as u64)?;
             pacer.wait_after(bytes).await;
         }
-        let unix_ms = self.now_unix_ms();
-        self.propose(row.generation, Change::Compared(BaseComparison { unix_ms, revision, is_equal: true })).await
+        Ok(())
     }
 }
 

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"sync"
@@ -64,6 +65,20 @@ func (m *migration) probe(title string, target *Cluster, action func()) {
 	fmt.Printf("%-28s %v   %v\n", title, &puts, &gets)
 }
 
+// discardSnapshot reads a snapshot at Holdfast's highest default rate, which shows the effect of etcd's own work.
+func (m *migration) discardSnapshot() {
+	const bytesPerSecond, parts = 100 << 20, 100
+	snapshot := Must(m.etcd.Root.SnapshotWithVersion(context.Background())).Snapshot
+	defer snapshot.Close()
+	for range time.Tick(time.Second / parts) {
+		_, err := io.CopyN(io.Discard, snapshot, bytesPerSecond/parts)
+		if err == io.EOF {
+			return
+		}
+		Check(err)
+	}
+}
+
 // measure prints the figures of one migration. It does not fail on them, because they depend on the machine.
 func measure() {
 	m := newMigration(measureTimeout)
@@ -82,10 +97,16 @@ func measure() {
 	// etcd's own work after the writes would count as the baseline.
 	wait()
 	m.probe("etcd, before", m.etcd, wait)
-	var copying time.Duration
-	m.probe("etcd, during the copy", m.etcd, func() {
-		start := Now()
+	m.probe("etcd, sending a snapshot", m.etcd, m.discardSnapshot)
+	var start, copying time.Duration
+	m.probe("etcd, during the download", m.etcd, func() {
+		start = Now()
 		m.start(true)
+		m.await(2*PollInterval, func(status migrationStatus) bool {
+			return status.Phase != "copying" || status.Progress.Copy.Step == "importing"
+		})
+	})
+	m.probe("etcd, during the import", m.etcd, func() {
 		m.awaitPhase("following")
 		copying = Now() - start
 	})

@@ -145,6 +145,7 @@ func (m *migration) start(hasPassword bool, flags ...string) {
 type migrationStatus struct {
 	Phase      string
 	Comparison any
+	Progress   struct{ Copy struct{ Step string } }
 }
 
 // await returns the first status that is accepted. It ends the program if the migration has failed.

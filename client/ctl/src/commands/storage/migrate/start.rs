@@ -30,7 +30,7 @@ const GOES_ON: &str = "The migration goes on: `migrate status` shows it, and `mi
 pub(crate) struct StartArgs {
     #[command(flatten)]
     source: SourceArgs,
-    /// Bytes per second that the copy and comparisons read from etcd; 0 is no limit
+    /// Most bytes per second that the copy and comparisons read from etcd, fewer while it is slow; 0 is no limit
     #[arg(long, default_value = "100MiB", value_name = "SIZE", value_parser = parse_size)]
     rate: u64,
     /// Return when the copy has begun
