@@ -59,8 +59,8 @@ pub use state_hash::{KeysHash, hash_keys};
 #[cfg(not(madsim))]
 pub use store::RemoteStores;
 pub use store::{
-    MemoryObjectStore, ObjectInfo, ObjectStore, ObjectStoreFactory, PutMode, StoreAccess, StoreCall, StoreError,
-    StoreLocation, check_url,
+    BucketRules, EarlierStore, MemoryObjectStore, ObjectInfo, ObjectStore, ObjectStoreFactory, ObjectVersion, PutMode,
+    StoreAccess, StoreCall, StoreError, StoreLocation, VersionMarker, VersionPage, VersionQuery, check_url,
 };
 pub use tail::{LogTail, SourceEnd};
 pub use verify::Verified;

@@ -13,6 +13,7 @@
 //! ```
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::encryption::{ArchiveStore, Decoding};
 use super::error::ArchiveError;
-use super::store::{ObjectInfo, ObjectStore, PutMode, StoreCall, StoreError};
+use super::store::{EarlierTimeline, ObjectInfo, ObjectStore, PutMode, StoreCall, StoreError};
 
 pub(super) const LOG: &str = "log";
 pub(super) const ENDS: &str = "ends";
@@ -69,6 +70,8 @@ pub struct Archive {
     retry_delays: &'static [Duration],
     /// See [`Archive::passing_unreadable`].
     is_unreadable_damage: bool,
+    /// The part of the log that a listing of an earlier state has; see [`Archive::catalog_for`].
+    listed_entries: Option<RangeInclusive<u64>>,
 }
 
 /// Turns content into objects: with a data key, or plain.
@@ -154,6 +157,7 @@ impl Archive {
             timeline: timeline.into(),
             retry_delays: RETRY_DELAYS,
             is_unreadable_damage: false,
+            listed_entries: None,
         }
     }
 
@@ -228,6 +232,10 @@ impl Archive {
     #[must_use]
     pub fn passing_unreadable(&self) -> Self {
         Self { is_unreadable_damage: true, ..self.clone() }
+    }
+
+    pub(super) fn with_listed_entries(&self, entries: RangeInclusive<u64>) -> Self {
+        Self { listed_entries: Some(entries), ..self.clone() }
     }
 
     pub(super) fn store(&self) -> &dyn ObjectStore {
@@ -310,8 +318,13 @@ impl Archive {
         self.put(&key, stored).await.map(|()| key)
     }
 
-    /// The objects in `dir`, or all if that is empty. Sorted by key.
+    /// The objects in `dir`, or all if that is empty. Sorted by key. Of an earlier state, only those that restores need.
     pub(super) async fn list(&self, dir: &str) -> Result<Vec<ObjectInfo>, ArchiveError> {
+        if let Some(store) = self.store().as_earlier() {
+            let timeline = EarlierTimeline { archive: self, store };
+            let listing: StoreCall<'_, _> = Box::pin(timeline.list(dir, self.listed_entries.clone()));
+            return self.sorted(dir, listing.await).await;
+        }
         let path = self.path(dir);
         self.sorted(dir, self.attempts(LIST_TIMEOUT, || self.store().list(path.trim_end_matches('/'))).await).await
     }
@@ -339,9 +352,12 @@ impl Archive {
     }
 
     pub(super) async fn delete(&self, key: &str) -> Result<(), ArchiveError> {
+        self.try_delete(key).await.map_err(|error| store_error("delete", key, &error))
+    }
+
+    pub(super) async fn try_delete(&self, key: &str) -> Result<(), StoreError> {
         let path = self.path(key);
-        let deleted = self.attempts(OBJECT_TIMEOUT, || self.store().delete(&path)).await;
-        deleted.map_err(|error| store_error("delete", key, &error))
+        self.attempts(OBJECT_TIMEOUT, || self.store().delete(&path)).await
     }
 
     pub(super) async fn attempts<'a, T>(

@@ -10,12 +10,12 @@ use parking_lot::Mutex;
 use super::ArchiveError;
 
 /// Cheap to clone; clones share the state.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Progress {
     inner: Arc<Inner>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Inner {
     step: Mutex<(BackupProgress, Option<rt::Instant>)>,
     is_canceled: AtomicBool,

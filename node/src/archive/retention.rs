@@ -2,11 +2,15 @@
 //!
 //! An object is deleted only if it has existed for a day, and what replaces it was read and verified just before. The
 //! day lets bases and restores that are under way finish.
+//!
+//! A store may reject deletions, as of objects that it has locked for longer than retention keeps them. A run goes on
+//! with the others, and a later run deletes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::StreamExt as _;
+use futures::future::join_all;
 use holdfast_base::rt;
 use holdfast_proto::archive::Pruned;
 use holdfast_proto::v1::PruneReport;
@@ -17,9 +21,9 @@ use super::base::chunk_key;
 use super::catalog::log_end_in;
 use super::error::split_damage;
 use super::log_reader::fetch;
-use super::objects::{LOG, PRUNED, UNKNOWN_DATA_KEY};
+use super::objects::{BASES, LOG, PRUNED, UNKNOWN_DATA_KEY, store_error};
 use super::segment::is_fork;
-use super::{Archive, ArchiveError, Base, Catalog, ObjectInfo, Progress, Segment, SegmentEntry, Verified};
+use super::{Archive, ArchiveError, Base, Catalog, ObjectInfo, Progress, Segment, SegmentEntry, StoreError, Verified};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const DRILLS_KEPT: usize = 100;
@@ -102,7 +106,6 @@ impl<'a> Plan<'a> {
         merged
     }
 
-    /// Manifests come first, so that no base that is listed lacks its chunks.
     fn unused_objects(&self) -> Vec<&'a ObjectInfo> {
         let catalog = self.catalog;
         let is_pruned = |object: &&ObjectInfo| self.pruned.bases.contains(&object.key);
@@ -124,16 +127,82 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Adds the objects to the report, and returns their size.
-fn count(objects: &[&ObjectInfo], report: &mut PruneReport) -> u64 {
-    let bytes = objects.iter().map(|object| object.bytes).sum();
-    (report.objects, report.bytes) = (report.objects + objects.len() as u64, report.bytes + bytes);
-    bytes
+/// The deletions of one run.
+struct Deletions<'a> {
+    archive: &'a Archive,
+    progress: &'a Progress,
+    report: PruneReport,
+    /// The first one that was not caused by a lock.
+    error: Option<ArchiveError>,
+}
+
+impl Deletions<'_> {
+    /// Oldest first, because their locks end first.
+    async fn delete_all(&mut self, mut objects: Vec<&ObjectInfo>) -> Result<(), ArchiveError> {
+        objects.sort_by_key(|object| object.modified_unix_ms);
+        let mut sampling = Sampling::default();
+        for batch in objects.chunks(DELETIONS_MAX) {
+            if sampling.skips() {
+                self.report.locked_objects += batch.len() as u64;
+            } else {
+                let deleted = self.delete_batch(batch).await?;
+                sampling.record(deleted);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns how many are deleted. Fails only if the run is canceled.
+    async fn delete_batch(&mut self, batch: &[&ObjectInfo]) -> Result<usize, ArchiveError> {
+        let mut calls = Vec::new();
+        for object in batch.iter().filter(|_| !self.report.dry_run) {
+            calls.push(self.archive.try_delete(&object.key));
+        }
+        let (mut results, mut deleted) = (join_all(calls).await.into_iter(), 0);
+        for object in batch {
+            match results.next().unwrap_or(Ok(())) {
+                Ok(()) => {
+                    deleted += 1;
+                    self.report.objects += 1;
+                    self.report.bytes += object.bytes;
+                }
+                Err(StoreError::Locked(_)) => self.report.locked_objects += 1,
+                Err(error) => drop(self.error.get_or_insert_with(|| store_error("delete", &object.key, &error))),
+            }
+            self.progress.advance(object.bytes)?;
+        }
+        Ok(deleted)
+    }
+}
+
+/// Skips more and more batches while the store rejects all, so that millions of locked objects cost few requests in
+/// each run. The steps are random, so that objects that stay locked hide no others from all runs.
+#[derive(Default)]
+struct Sampling {
+    /// Batches in a row of which nothing was deleted.
+    rejections: u32,
+    to_skip: u64,
+}
+
+impl Sampling {
+    fn skips(&mut self) -> bool {
+        let skips = self.to_skip > 0;
+        self.to_skip = self.to_skip.saturating_sub(1);
+        skips
+    }
+
+    fn record(&mut self, deleted: usize) {
+        self.rejections = if deleted == 0 { self.rejections + 1 } else { 0 };
+        if self.rejections > 0 {
+            self.to_skip = rt::random_u64() % 2u64.saturating_pow(self.rejections);
+        }
+    }
 }
 
 impl Archive {
     /// Deletes what has expired or was merged. `is_dry_run` only counts it. `verified` has the problems of the listing,
-    /// and gets the damage that this finds.
+    /// and gets the damage that this finds. A deletion that fails for another reason than a lock fails the run, at its
+    /// end.
     pub async fn prune(
         &self,
         catalog: &Catalog,
@@ -164,50 +233,56 @@ impl Archive {
         report.kept_because =
             older_problem.map(|it| format!("the base that replaces them is damaged: {it}")).unwrap_or_default();
         report.bases = (catalog.bases.len() - plan.kept.len()) as u64;
-        self.prune_merged(&plan, &mut report, progress).await?;
+        let mut deletions = Deletions { archive: self, progress, report, error: None };
+        self.prune_merged(&plan, &mut deletions).await?;
         let unused = plan.unused_objects();
-        let bytes = count(&unused, &mut report);
-        if is_dry_run {
-            return Ok(report);
-        }
-        progress.begin("deleting", bytes);
-        let (segments, others): (Vec<_>, Vec<_>) = unused.into_iter().cloned().partition(|it| it.key.starts_with(LOG));
+        progress.begin("deleting", unused.iter().map(|object| object.bytes).sum());
+        let (segments, others): (Vec<_>, Vec<_>) = unused.into_iter().partition(|it| it.key.starts_with(LOG));
+        let (manifests, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|it| it.key.starts_with(BASES));
         // A full store takes the record only after the first deletions.
-        let is_recorded = plan.pruned == catalog.pruned || self.replace_prune_records(&plan).await.is_ok();
-        self.delete_all(segments, progress).await?;
+        let is_recorded =
+            is_dry_run || plan.pruned == catalog.pruned || self.replace_prune_records(&plan).await.is_ok();
+        deletions.delete_all(segments).await?;
         if !is_recorded {
             self.replace_prune_records(&plan).await?;
         }
-        self.delete_all(others, progress).await.map(|()| report)
+        // Before their chunks. The record hides a manifest that stays.
+        deletions.delete_all(manifests).await?;
+        deletions.delete_all(others).await?;
+        deletions.error.map_or(Ok(deletions.report), Err)
     }
 
-    /// One merged segment at a time, so that a store that rejects deletions costs few downloads.
-    async fn prune_merged(
-        &self,
-        plan: &Plan<'_>,
-        report: &mut PruneReport,
-        progress: &Progress,
-    ) -> Result<(), ArchiveError> {
+    /// Tries a few segments of each merged one first, so that a store that rejects deletions costs few downloads.
+    async fn prune_merged(&self, plan: &Plan<'_>, deletions: &mut Deletions<'_>) -> Result<(), ArchiveError> {
+        let (progress, mut sampling) = (deletions.progress, Sampling::default());
         progress.begin("verifying merged segments", 0);
-        for (larger, smaller) in plan.merged_segments() {
-            match split_damage(self.get_segment(larger).await)? {
-                Ok(larger) => {
-                    let contained = self.contained_in(&larger, smaller, progress).await?;
-                    count(&contained, report);
-                    if !report.dry_run {
-                        self.delete_all(contained.into_iter().cloned().collect(), progress).await?;
-                    }
-                }
-                Err(problem) => report.kept_because = format!("a merged segment is damaged: {problem}"),
+        for (larger, mut smaller) in plan.merged_segments() {
+            if sampling.skips() {
+                deletions.report.locked_objects += smaller.len() as u64;
+                continue;
             }
+            let larger = match split_damage(self.get_segment(larger).await)? {
+                Ok(larger) => larger,
+                Err(problem) => {
+                    deletions.report.kept_because = format!("a merged segment is damaged: {problem}");
+                    continue;
+                }
+            };
+            // From anywhere, so that segments that stay locked hide no others.
+            let start = rt::random_u64() as usize % smaller.len().saturating_sub(DELETIONS_MAX - 1).max(1);
+            let tried: Vec<_> = smaller.drain(start..smaller.len().min(start + DELETIONS_MAX)).collect();
+            let tried = self.contained_in(&larger, tried, progress).await?;
+            let deleted = deletions.delete_batch(&tried).await?;
+            if deleted == 0 && !tried.is_empty() {
+                sampling.record(0);
+                deletions.report.locked_objects += smaller.len() as u64;
+                continue;
+            }
+            sampling = Sampling::default();
+            let rest = self.contained_in(&larger, smaller, progress).await?;
+            deletions.delete_all(rest).await?;
         }
         Ok(())
-    }
-
-    async fn delete_all(&self, objects: Vec<ObjectInfo>, progress: &Progress) -> Result<(), ArchiveError> {
-        let delete =
-            |object: ObjectInfo| async move { self.delete(&object.key).await.and(progress.advance(object.bytes)) };
-        stream::iter(objects).map(delete).buffered(DELETIONS_MAX).try_collect().await
     }
 
     /// Leaves out segments of another history, whose only copy they may be.
@@ -276,7 +351,8 @@ impl Archive {
         let key = self.put_message(PRUNED, &[pruned.log_index], pruned).await?;
         for old in &catalog.prune_records {
             if old.key != key {
-                self.delete(&old.key).await?;
+                // Records add up, so one that stays does no harm. The next replacement tries again.
+                let _stays = self.try_delete(&old.key).await;
             }
         }
         Ok(())

@@ -153,7 +153,7 @@ pub async fn restore(matches: &ArgMatches, io: &Io, backup: Backup, to: &Destina
 }
 
 /// Shows the progress on standard error. A signal cancels the work, which then removes its directories.
-async fn showing<T>(progress: &Progress, work: impl Future<Output = T>) -> Result<T, String> {
+pub async fn showing<T>(progress: &Progress, work: impl Future<Output = T>) -> Result<T, String> {
     let mut signals = StopSignals::install().map_err(|error| format!("signal handling failed: {error}"))?;
     let (mut work, mut line, mut is_canceled) = (std::pin::pin!(work), ProgressLine::new(), false);
     loop {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use holdfast_base::rt;
 use holdfast_base::types::ByteSize;
-use holdfast_node::archive::{Archive, ArchiveStore, KeySources, StoreLocation, Verified, check_url};
+use holdfast_node::archive::{Archive, ArchiveStore, KeySources, Progress, StoreLocation, Verified, check_url};
 use holdfast_node::config::all_peer_urls_by_name;
 use holdfast_node::node::first_state::{Backup, NewCluster};
 use holdfast_node::node::io::Io;
@@ -100,6 +100,9 @@ pub fn run(matches: &ArgMatches) -> u8 {
             ));
         };
         let started = rt::now();
+        if location.as_of_unix_ms.is_some() {
+            list_versions(&store, archive).await?;
+        }
         let backup = Backup::archive(store.clone(), archive.clone(), plan.target).await.map_err(|it| it.to_string())?;
         let done = new_cluster::restore(matches, &io, backup, &plan.to).await?;
         let from = (!matches.contains_id("config-file")).then_some(&location);
@@ -175,6 +178,23 @@ async fn archives(store: &ArchiveStore, url: &str, wanted: Option<String>) -> Re
     }
 }
 
+/// A restore also checks the newest state of each timeline, with timeouts that suit a plain listing. So their versions
+/// are listed here, with progress, and the store keeps the result.
+async fn list_versions(store: &ArchiveStore, chosen: &Archive) -> Result<(), String> {
+    let progress = Progress::default();
+    let listing = async {
+        chosen.catalog_for(Some(RestoreTarget::LATEST), &progress).await?;
+        for timeline in Archive::timelines(store).await? {
+            let archive = Archive::new(store, &timeline).passing_unreadable();
+            // The checks report what they cannot read.
+            let _unreadable = archive.catalog_for(Some(RestoreTarget::LATEST), &progress).await;
+            let _unreadable = archive.last_sign_of_life().await;
+        }
+        progress.advance(0)
+    };
+    new_cluster::showing(&progress, listing).await?.map_err(|error| error.to_string())
+}
+
 /// Lists the archives below a URL that is none itself, and returns the exit code. `None` if there are none.
 async fn list_below(io: &Io, store: &ArchiveStore, top: &StoreLocation) -> Result<Option<u8>, String> {
     if !Archive::timelines(store).await.map_err(|error| error.to_string())?.is_empty() {
@@ -194,7 +214,11 @@ async fn list_below(io: &Io, store: &ArchiveStore, top: &StoreLocation) -> Resul
 async fn list(archives: &[Archive]) -> Result<(String, u8), String> {
     let (mut lines, mut is_restorable, mut is_damaged) = (Vec::new(), false, false);
     for archive in archives {
-        let catalog = archive.catalog().await.map_err(|error| error.to_string())?;
+        let progress = Progress::default();
+        let listing = archive.catalog_for(None, &progress);
+        let catalog =
+            if archive.is_earlier_state() { new_cluster::showing(&progress, listing).await? } else { listing.await };
+        let catalog = catalog.map_err(|error| error.to_string())?;
         let ArchiveListing { timeline, bases, ranges, inspection, cluster } =
             archive.listing(&catalog, catalog.recorded_end).await.map_err(|error| error.to_string())?;
         let mut problems = Verified::of_listing(&catalog, catalog.recorded_end, None).problems;

@@ -9,8 +9,7 @@ use holdfast_proto::v1::{DrillReport, DrillRestore, RestoreTarget};
 use holdfast_store::mvcc;
 
 use super::Archiver;
-use super::maintenance::Inspected;
-use crate::archive::{Archive, ArchiveError, Progress, hash_keys};
+use crate::archive::{Archive, ArchiveError, ArchiveStore, Catalog, EarlierStore, Progress, Verified, hash_keys};
 
 impl Archiver {
     /// Fails only if it is canceled or cannot begin: any other error is the result of the drill.
@@ -69,7 +68,8 @@ impl Archiver {
         let base = inspected.catalog.bases.last().ok_or_else(no_base)?.info.clone();
         self.wait_applied(inspected.archived.max(base.index)).await?;
         let newest = position.revision.max(base.revision);
-        let restored = self.restore_and_compare(archive, &mut inspected, newest, report, progress).await;
+        let listed = (&inspected.catalog, &mut inspected.verified);
+        let restored = self.restore_and_compare(archive, listed, newest, report, progress).await;
         self.record_damage(&inspected);
         restored?;
 
@@ -78,15 +78,66 @@ impl Archiver {
         let oldest = inspected.catalog.first_revision_after_gaps().unwrap_or(newest).max(compacted);
         if let Ok(span) = u64::try_from(newest - oldest) {
             let random = oldest + (rt::random_u64() % span.max(1)) as i64;
-            self.restore_and_compare(archive, &mut inspected, random, report, progress).await?;
+            let listed = (&inspected.catalog, &mut inspected.verified);
+            self.restore_and_compare(archive, listed, random, report, progress).await?;
         }
+        Ok(())
+    }
+
+    /// Restores the newest state that a bucket with versions had at a time. The operator has chosen that time, so the
+    /// result is neither kept nor taken for damage of today's archive.
+    pub async fn drill_as_of(&self, as_of_unix_ms: u64, progress: &Progress) -> Result<DrillReport, ArchiveError> {
+        let earlier = EarlierStore::new(Arc::clone(&self.inner.deps.store.objects), as_of_unix_ms);
+        let store = ArchiveStore::new(Arc::new(earlier), &self.settings().location.keys, self.member().disk());
+        let archive = Archive::new(&store, self.archive()?.timeline());
+        let mut report = DrillReport {
+            started_unix_ms: rt::wall_unix_ms(),
+            member_name: self.member_name(),
+            as_of_unix_ms,
+            ..DrillReport::default()
+        };
+        match Box::pin(self.run_drill_as_of(&archive, &mut report, progress)).await {
+            Ok(()) => report.has_passed = report.restores.iter().all(|restore| restore.is_equal),
+            Err(ArchiveError::Canceled) => return Err(ArchiveError::Canceled),
+            Err(error) => report.problems.push(error.to_string()),
+        }
+        Ok(report)
+    }
+
+    async fn run_drill_as_of(
+        &self,
+        archive: &Archive,
+        report: &mut DrillReport,
+        progress: &Progress,
+    ) -> Result<(), ArchiveError> {
+        let started = rt::now();
+        let catalog = archive.catalog_for(Some(RestoreTarget::LATEST), progress).await?;
+        let listing_ms = rt::elapsed_since(started).as_millis() as u64;
+        let no_base = || ArchiveError::Local("the archive had no base at that time".to_owned());
+        let base = &catalog.bases.last().ok_or_else(no_base)?.info;
+        let reached = catalog.reach(base.index);
+        if reached < catalog.last_index() {
+            report.gaps = 1;
+            return Err(ArchiveError::Local(format!("the log had a gap after entry {reached} at that time")));
+        }
+        let ranges = archive.listing(&catalog, catalog.recorded_end).await?.ranges;
+        let revision = ranges.last().map_or(0, |range| range.last_revision).max(base.revision);
+        self.wait_applied(reached).await?;
+        if revision < mvcc::compacted(&*self.member().store().engine().view())?.0 {
+            return Err(ArchiveError::Local(format!(
+                "nothing to compare with: the cluster has compacted revision {revision}; use --as-of now"
+            )));
+        }
+        let mut verified = Verified::default();
+        self.restore_and_compare(archive, (&catalog, &mut verified), revision, report, progress).await?;
+        report.restores.iter_mut().for_each(|restore| restore.recovery_time_ms += listing_ms);
         Ok(())
     }
 
     async fn restore_and_compare(
         &self,
         archive: &Archive,
-        inspected: &mut Inspected,
+        (catalog, verified): (&Catalog, &mut Verified),
         revision: i64,
         report: &mut DrillReport,
         progress: &Progress,
@@ -96,7 +147,7 @@ impl Archiver {
         let (store, hashing) = (Arc::clone(self.member().store()), progress.clone());
         let live =
             rt::spawn_blocking(move || hash_keys(&*store.engine().view(), Revision(revision), &hashing)).await??;
-        let (started, catalog) = (rt::now(), &inspected.catalog);
+        let started = rt::now();
         let workspace = self.new_workspace();
         let restoring = workspace.remove_after(async {
             let restored =
@@ -128,7 +179,7 @@ impl Archiver {
             _ => None,
         };
         if let Some(problem) = problem.filter(|_| newest.is_some()) {
-            inspected.verified.latest_problem.get_or_insert(problem);
+            verified.latest_problem.get_or_insert(problem);
         }
         let (result, _, problems) = restored?;
         report.restores.push(result);

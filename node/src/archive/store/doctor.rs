@@ -1,4 +1,5 @@
-//! Tests an object store with a small object: permissions, conditions, protection and clock.
+//! Tests an object store with a small object: permissions, conditions, protection and clock. Also checks the
+//! rules of its bucket.
 
 use std::time::Duration;
 
@@ -7,11 +8,14 @@ use holdfast_base::rt;
 use holdfast_proto::v1::DoctorCheck;
 use holdfast_proto::v1::doctor_check::Result as CheckResult;
 
-use super::{PutMode, StoreError};
+use super::{PutMode, StoreCall, StoreError};
 use crate::archive::objects::{PROBES, key_of, sha256, store_error, within};
 use crate::archive::{Archive, ArchiveError};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// R2 and GCS take one write a second for a name.
+const RETRY_DELAY: Duration = Duration::from_millis(1100);
+const RETRIES_MAX: usize = 2;
 /// Stores report whole seconds.
 const CLOCK_DIFFERENCE_MS_MAX: u64 = 3000;
 const PROBE: Bytes = Bytes::from_static(b"written by holdfastctl backup doctor\n");
@@ -21,6 +25,18 @@ const UNPROTECTED: &str = "these credentials can destroy the archive, unless the
 
 fn check(name: &str, result: CheckResult, detail: impl Into<String>) -> DoctorCheck {
     DoctorCheck { name: name.to_owned(), result: result.into(), detail: detail.into() }
+}
+
+/// Repeats a call that may have been throttled, but not one without an answer.
+async fn answer_to<'a, T>(call: impl Fn() -> StoreCall<'a, T>) -> Result<T, StoreError> {
+    for _ in 0..RETRIES_MAX {
+        let started = rt::now();
+        match within(TIMEOUT, call()).await {
+            Err(StoreError::Failed(_)) if rt::elapsed_since(started) < TIMEOUT => rt::sleep(RETRY_DELAY).await,
+            answer => return answer,
+        }
+    }
+    within(TIMEOUT, call()).await
 }
 
 impl Archive {
@@ -54,18 +70,21 @@ impl Archive {
         let key = key_of(PROBES, &[rt::random_u64()], &sha256(&PROBE));
         let (store, path) = (self.store(), self.path(&key));
         let before = rt::wall_unix_ms();
-        if let Err(error) = within(TIMEOUT, store.put(&path, PROBE, PutMode::Create)).await {
-            return vec![check("write", Failed, error.to_string())];
+        match answer_to(|| store.put(&path, PROBE, PutMode::Create)).await {
+            // The key is random, so an earlier attempt has written it.
+            Ok(()) | Err(StoreError::Exists) => {}
+            Err(error) => return vec![check("write", Failed, error.to_string())],
         }
         let after = rt::wall_unix_ms();
         let mut checks = vec![check("write", Passed, format!("{} ms", after.saturating_sub(before)))];
-        checks.push(match within(TIMEOUT, store.get(&path)).await {
+        checks.push(match answer_to(|| store.get(&path)).await {
             Ok(read) if read == PROBE => check("read", Passed, ""),
             Ok(_) => check("read", Failed, "the store returned other bytes"),
             Err(error) => check("read", Failed, error.to_string()),
         });
         checks.push(check_shared(key).await);
-        let listed = within(TIMEOUT, store.list(&self.path(PROBES))).await;
+        let dir = self.path(PROBES);
+        let listed = answer_to(|| store.list(&dir)).await;
         match listed.map(|objects| objects.into_iter().find(|object| object.key == path)) {
             Ok(Some(object)) => {
                 checks.extend([check("list", Passed, ""), clock(object.modified_unix_ms, before, after)]);
@@ -73,21 +92,46 @@ impl Archive {
             Ok(None) => checks.push(check("list", Warning, "a new object is not listed at once")),
             Err(error) => checks.push(check("list", Failed, error.to_string())),
         }
-        checks.push(match within(TIMEOUT, store.put(&path, OTHER, PutMode::Create)).await {
+        checks.extend(Box::pin(self.check_changes(&path)).await);
+        checks.extend(Box::pin(self.check_lifecycle()).await);
+        checks.extend(encryption);
+        checks
+    }
+
+    /// Only a lock or a missing permission counts as protection. Ends with the probe's deletion.
+    async fn check_changes(&self, path: &str) -> [DoctorCheck; 3] {
+        use CheckResult::{Failed, Passed, Warning};
+        let store = self.store();
+        let condition = match answer_to(|| store.put(path, OTHER, PutMode::Create)).await {
             Err(StoreError::Exists) => check("put-if-absent", Passed, ""),
             Ok(()) => check("put-if-absent", Warning, "ignored by the store; the archive works without it"),
             Err(error) => check("put-if-absent", Failed, error.to_string()),
-        });
-        checks.push(match within(TIMEOUT, store.put(&path, OTHER, PutMode::Overwrite)).await {
+        };
+        let overwrite = match answer_to(|| store.put(path, OTHER, PutMode::Overwrite)).await {
             Ok(()) => check("overwrite", Warning, format!("allowed: {UNPROTECTED}")),
-            Err(error) => check("overwrite", Passed, format!("rejected: {error}")),
-        });
-        checks.push(match within(TIMEOUT, store.delete(&path)).await {
+            Err(StoreError::Locked(detail) | StoreError::Denied(detail)) => {
+                check("overwrite", Passed, format!("rejected: {detail}"))
+            }
+            Err(error) => check("overwrite", Warning, format!("not tested: {error}")),
+        };
+        let delete = match answer_to(|| store.delete(path)).await {
             Ok(()) => check("delete", Warning, "allowed: retention needs it, but so would an attacker"),
-            Err(error) => check("delete", Passed, format!("rejected, so retention cannot free space: {error}")),
-        });
-        checks.extend(encryption);
-        checks
+            Err(StoreError::Locked(_)) => check("delete", Passed, "locked: retention deletes when a lock has ended"),
+            Err(StoreError::Denied(detail)) => {
+                check("delete", Passed, format!("rejected, so retention cannot free space: {detail}"))
+            }
+            Err(error) => check("delete", Warning, format!("not tested: {error}")),
+        };
+        [condition, overwrite, delete]
+    }
+
+    /// `None` if the store shows no rules.
+    async fn check_lifecycle(&self) -> Option<DoctorCheck> {
+        let (result, detail) = match answer_to(|| self.store().bucket_rules()).await {
+            Ok(rules) => rules?.check(self.timeline()),
+            Err(error) => (CheckResult::Warning, format!("not checked: {error}")),
+        };
+        Some(check("lifecycle", result, detail))
     }
 
     /// `None` if the archive is plain.

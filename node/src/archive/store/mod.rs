@@ -1,24 +1,42 @@
 //! The interface to object stores.
 
+mod as_of;
 mod doctor;
+#[cfg(not(madsim))]
+mod errors;
+mod lifecycle;
 mod memory;
+#[cfg(not(madsim))]
+mod options;
 #[cfg(not(madsim))]
 mod remote;
 #[cfg(not(madsim))]
+mod s3;
 mod versions;
 
 use std::fmt::Debug;
+use std::future::ready;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use holdfast_base::rt;
 
+pub(super) use self::as_of::EarlierTimeline;
+pub use self::lifecycle::BucketRules;
 pub use self::memory::MemoryObjectStore;
 #[cfg(not(madsim))]
 pub use self::remote::RemoteStores;
+pub use self::versions::{EarlierStore, ObjectVersion, VersionMarker, VersionPage, VersionQuery};
 use super::KeySources;
+
+/// With the delays between them, about a minute.
+const PAGE_ATTEMPTS_MAX: usize = 12;
+const PAGE_DELAY: Duration = Duration::from_millis(100);
+const PAGE_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// What a member needs to read archives, also if it has none of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,6 +114,12 @@ pub enum StoreError {
     NotFound,
     #[error("already exists")]
     Exists,
+    /// The object can be neither deleted nor overwritten until its lock ends.
+    #[error("{0}")]
+    Locked(String),
+    /// Another attempt would get the same answer. Only for deletions, overwrites, and what concerns versions.
+    #[error("{0}")]
+    Denied(String),
     /// A put or a delete may have been executed.
     #[error("{0}")]
     Failed(String),
@@ -124,6 +148,41 @@ pub trait ObjectStore: Debug + Send + Sync + 'static {
 
     /// Succeeds if the object does not exist.
     fn delete<'a>(&'a self, key: &'a str) -> StoreCall<'a, ()>;
+
+    fn list_versions<'a>(&'a self, _query: &'a VersionQuery) -> StoreCall<'a, VersionPage> {
+        ready(Err(no_versions())).boxed()
+    }
+
+    fn get_version<'a>(&'a self, _key: &'a str, _id: &'a str) -> StoreCall<'a, Bytes> {
+        ready(Err(no_versions())).boxed()
+    }
+
+    /// `None` if the store has none that its clients can read.
+    fn bucket_rules(&self) -> StoreCall<'_, Option<BucketRules>> {
+        ready(Ok(None)).boxed()
+    }
+
+    /// Listings of an earlier state are long, so [`super::Archive`] narrows them.
+    fn as_earlier(&self) -> Option<&EarlierStore> {
+        None
+    }
+}
+
+fn no_versions() -> StoreError {
+    StoreError::Denied("--as-of needs an s3:// bucket with versions".to_owned())
+}
+
+/// Repeats one request, such as for a page of a listing. Under throttling, a long listing that began again would never
+/// end.
+async fn repeat_request<'a, T>(attempts: usize, read: impl Fn() -> StoreCall<'a, T>) -> Result<T, StoreError> {
+    let mut backoff = rt::Backoff::new(PAGE_DELAY, PAGE_DELAY_MAX);
+    for _ in 1..attempts {
+        match read().await {
+            Err(StoreError::Failed(_)) => rt::sleep(backoff.next_delay()).await,
+            answer => return answer,
+        }
+    }
+    read().await
 }
 
 /// Determines where archives are stored.

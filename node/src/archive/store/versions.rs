@@ -1,135 +1,232 @@
-//! An S3 bucket with versions, as it was at a time (`holdfast restore --as-of`). Only for reading.
+//! A bucket with versions, as it was at a time (`--as-of`). Only for reading.
 //!
-//! `object_store` can read a version, but not list them. So it signs the URL of `ListObjectVersions`, and the answer is
-//! parsed here.
+//! Each call lists only the versions below its own directory. `as_of.rs` narrows that for the large ones.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use jiff::Timestamp;
-use object_store::ClientOptions;
-use object_store::aws::AmazonS3;
-use object_store::client::{HttpConnector as _, HttpRequestBody, ReqwestConnector};
-use object_store::path::Path;
-use object_store::signer::{SignedUrlOptions, Signer as _};
-use serde::Deserialize;
+use bytes::Bytes;
+use futures::FutureExt as _;
+use parking_lot::Mutex;
 
-use super::ObjectInfo;
-use super::remote::describe;
+use super::{ObjectInfo, ObjectStore, PAGE_ATTEMPTS_MAX, PutMode, StoreCall, StoreError, repeat_request};
+use crate::archive::objects::{BASES, OBJECT_TIMEOUT, within};
+use crate::archive::{Archive, Progress};
 
-const SIGNATURE_VALIDITY: Duration = Duration::from_secs(300);
+/// A store that has never answered is reported soon.
+const FIRST_PAGE_ATTEMPTS_MAX: usize = 4;
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Page {
-    is_truncated: bool,
-    next_key_marker: Option<String>,
-    next_version_id_marker: Option<String>,
-    #[serde(default)]
-    version: Vec<Entry>,
-    #[serde(default)]
-    delete_marker: Vec<Entry>,
+/// One page of the versions whose keys begin with `prefix`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VersionQuery {
+    pub prefix: String,
+    pub after: VersionMarker,
+    /// Only the directories directly below the prefix are needed.
+    pub is_for_dirs: bool,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Entry {
-    key: String,
-    version_id: String,
-    last_modified: String,
-    #[serde(default)]
-    size: u64,
+/// A position in a listing. Without a version it follows all of the key, and an empty key is the start. With one, it
+/// is from [`VersionPage::next`], and only the store knows its meaning.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VersionMarker {
+    pub key: String,
+    pub version_id: Option<String>,
 }
 
-/// The last change of an object before the time.
-#[derive(Debug)]
-struct Change {
-    unix_ms: u64,
-    /// Id and size; `None` for a deletion.
-    version: Option<(String, u64)>,
+#[derive(Clone, Debug, Default)]
+pub struct VersionPage {
+    /// The uploads of a key are listed newest first. Any page may be short or empty.
+    pub versions: Vec<ObjectVersion>,
+    /// Those that have versions of any time.
+    pub dirs: Vec<String>,
+    /// `None` on the last page.
+    pub next: Option<VersionMarker>,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ObjectVersion {
+    pub object: ObjectInfo,
+    pub id: String,
+    pub is_deletion: bool,
+}
+
+/// The pages of a listing so far.
 #[derive(Debug, Default)]
-pub(super) struct Versions {
-    /// By the key below the prefix.
-    changes: BTreeMap<String, Change>,
+pub(super) struct Listing {
+    /// The last change of each object before the time.
+    changes: BTreeMap<String, ObjectVersion>,
+    dirs: BTreeSet<String>,
+    /// The next page may have more of its versions.
+    pub last_key: String,
+    /// The last page has versions, and all are from after the time.
+    pub is_past_time: bool,
 }
 
-impl Versions {
-    /// Lists all versions below `prefix`, which is empty or ends with a slash.
-    pub async fn list(
-        s3: &AmazonS3,
-        options: &ClientOptions,
-        prefix: &str,
-        before_unix_ms: u64,
-    ) -> Result<Self, String> {
-        let http = ReqwestConnector::default().connect(options).map_err(|error| describe(&error))?;
-        let (mut versions, mut markers) = (Self::default(), Vec::new());
-        loop {
-            let query = [("versions", String::new()), ("prefix", prefix.to_owned())].into_iter().chain(markers.clone());
-            let (bucket, query) = (Path::default(), SignedUrlOptions::new().with_query(query));
-            let url = s3.signed_url_opts(http::Method::GET, &bucket, SIGNATURE_VALIDITY, &query).await;
-            let request = http::Request::get(url.map_err(|error| describe(&error))?.as_str());
-            let request = request.body(HttpRequestBody::empty()).map_err(|error| describe(&error))?;
-            let answer = http.execute(request).await.map_err(|error| describe(&error))?;
-            if !answer.status().is_success() {
-                let needed = "--as-of needs the permissions s3:ListBucketVersions and s3:GetObjectVersion";
-                return Err(format!("versions not listed: {}; {needed}", answer.status()));
-            }
-            let body = answer.into_body().bytes().await.map_err(|error| describe(&error))?;
-            let page: Page = quick_xml::de::from_reader(&*body).map_err(|error| describe(&error))?;
-            let next = [("key-marker", &page.next_key_marker), ("version-id-marker", &page.next_version_id_marker)];
-            let next: Vec<_> = next.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect();
-            let is_truncated = page.is_truncated;
-            versions.add(page, prefix, before_unix_ms)?;
-            if !is_truncated {
-                return Ok(versions);
-            }
-            if std::mem::replace(&mut markers, next) == markers {
-                return Err("versions not listed: the store repeats a page".to_owned());
-            }
-        }
-    }
-
+impl Listing {
     /// Stores report whole seconds. Of the changes in one second the earliest upload counts, because the archive never
     /// changes an object, and deletes none that is new.
-    fn add(&mut self, page: Page, prefix: &str, before_unix_ms: u64) -> Result<(), String> {
-        let deletions = page.delete_marker.into_iter().map(|entry| (entry, false));
-        // Newest first for each key.
-        for (entry, is_upload) in deletions.chain(page.version.into_iter().map(|entry| (entry, true))) {
-            let time = entry.last_modified.parse::<Timestamp>().map_err(|error| describe(&error))?;
-            let unix_ms = u64::try_from(time.as_millisecond()).unwrap_or(0);
-            let Some(key) = entry.key.strip_prefix(prefix).filter(|_| unix_ms < before_unix_ms) else { continue };
-            let is_later = |known: &Change| unix_ms > known.unix_ms || (unix_ms == known.unix_ms && is_upload);
-            if self.changes.get(key).is_none_or(is_later) {
-                let version = is_upload.then_some((entry.version_id, entry.size));
-                self.changes.insert(key.to_owned(), Change { unix_ms, version });
+    fn add(&mut self, page: VersionPage, before_unix_ms: u64) {
+        self.dirs.extend(page.dirs);
+        self.is_past_time = !page.versions.is_empty();
+        for version in page.versions {
+            let ObjectInfo { key, modified_unix_ms, .. } = &version.object;
+            if *key > self.last_key {
+                self.last_key.clone_from(key);
+            }
+            if *modified_unix_ms >= before_unix_ms {
+                continue;
+            }
+            self.is_past_time = false;
+            let replaces = |known: &ObjectVersion| {
+                let known_unix_ms = known.object.modified_unix_ms;
+                *modified_unix_ms > known_unix_ms || (*modified_unix_ms == known_unix_ms && !version.is_deletion)
+            };
+            if self.changes.get(key).is_none_or(replaces) {
+                self.changes.insert(key.clone(), version);
             }
         }
-        Ok(())
     }
 
-    /// `None` if the object did not exist.
-    pub fn version_id(&self, key: &str) -> Option<String> {
-        self.changes.get(key)?.version.as_ref().map(|(id, _)| id.clone())
+    /// Those that existed at the time, sorted by key.
+    pub fn objects(&self) -> impl Iterator<Item = &ObjectInfo> {
+        self.changes.values().filter(|version| !version.is_deletion).map(|version| &version.object)
+    }
+}
+
+#[derive(Debug)]
+pub struct EarlierStore {
+    store: Arc<dyn ObjectStore>,
+    before_unix_ms: u64,
+    /// Of the objects that listings have found.
+    version_ids: Mutex<BTreeMap<String, String>>,
+    pages: AtomicU64,
+    /// Shows the long listings, and cancels them.
+    pub(super) progress: Mutex<Progress>,
+    /// Their results, by a name that `as_of.rs` chooses.
+    pub(super) listed: Mutex<BTreeMap<String, Vec<ObjectInfo>>>,
+}
+
+impl EarlierStore {
+    pub fn new(store: Arc<dyn ObjectStore>, before_unix_ms: u64) -> Self {
+        Self {
+            store,
+            before_unix_ms,
+            version_ids: Mutex::default(),
+            pages: AtomicU64::new(0),
+            progress: Mutex::default(),
+            listed: Mutex::default(),
+        }
     }
 
-    /// The objects below a directory, which is empty for the top.
-    pub fn objects(&self, dir: &str) -> impl Iterator<Item = ObjectInfo> {
-        let start = if dir.is_empty() { String::new() } else { format!("{dir}/") };
-        let below = self.changes.range(start.clone()..).take_while(move |(key, _)| key.starts_with(&start));
-        below.filter_map(|(key, change)| {
-            Some(ObjectInfo { key: key.clone(), bytes: change.version.as_ref()?.1, modified_unix_ms: change.unix_ms })
+    /// Of all listings so far.
+    pub(super) fn pages(&self) -> u64 {
+        self.pages.load(Ordering::Relaxed)
+    }
+
+    /// Reads pages up to the last one, or until `is_done`. Then it leaves out the last key, which may be incomplete.
+    async fn read_pages(
+        &self,
+        mut query: VersionQuery,
+        is_done: &(dyn Fn(&Listing) -> bool + Sync),
+    ) -> Result<Listing, StoreError> {
+        let mut listing = Listing::default();
+        loop {
+            let read = || within(OBJECT_TIMEOUT, self.store.list_versions(&query)).boxed();
+            let attempts = if self.pages() == 0 { FIRST_PAGE_ATTEMPTS_MAX } else { PAGE_ATTEMPTS_MAX };
+            let mut page = repeat_request(attempts, read).await?;
+            self.pages.fetch_add(1, Ordering::Relaxed);
+            let next = page.next.take();
+            listing.add(page, self.before_unix_ms);
+            let Some(next) = next else { return Ok(listing) };
+            if is_done(&listing) {
+                listing.changes.remove(&listing.last_key);
+                return Ok(listing);
+            }
+            if next == query.after {
+                return Err(StoreError::Failed("versions not listed: the store repeats a page".to_owned()));
+            }
+            query.after = next;
+        }
+    }
+
+    /// The objects that begin with `prefix` and sort after `after`, in their order. Has no limit on its whole time.
+    pub(super) async fn scan(
+        &self,
+        prefix: String,
+        after: String,
+        is_done: &(dyn Fn(&Listing) -> bool + Sync),
+    ) -> Result<Vec<ObjectInfo>, StoreError> {
+        let query = VersionQuery { prefix, after: VersionMarker { key: after, version_id: None }, is_for_dirs: false };
+        let listing = self.read_pages(query, is_done).await?;
+        let (mut version_ids, mut objects) = (self.version_ids.lock(), Vec::new());
+        for (key, version) in listing.changes.into_iter().filter(|(_, version)| !version.is_deletion) {
+            version_ids.insert(key, version.id);
+            objects.push(version.object);
+        }
+        Ok(objects)
+    }
+
+    fn version_id(&self, key: &str) -> Option<String> {
+        self.version_ids.lock().get(key).cloned()
+    }
+
+    fn read_only<'a>() -> StoreCall<'a, ()> {
+        ready(Err(StoreError::Denied("an earlier state of a bucket cannot be changed".to_owned()))).boxed()
+    }
+}
+
+fn prefix_of(dir: &str) -> String {
+    if dir.is_empty() { String::new() } else { format!("{dir}/") }
+}
+
+impl ObjectStore for EarlierStore {
+    fn put<'a>(&'a self, _key: &'a str, _data: Bytes, _mode: PutMode) -> StoreCall<'a, ()> {
+        Self::read_only()
+    }
+
+    fn get<'a>(&'a self, key: &'a str) -> StoreCall<'a, Bytes> {
+        Box::pin(async move {
+            if self.version_id(key).is_none() {
+                self.scan(key.to_owned(), String::new(), &|_| false).await?;
+            }
+            let id = self.version_id(key).ok_or(StoreError::NotFound)?;
+            self.store.get_version(key, &id).await
         })
     }
 
-    /// The paths of the directories directly in `dir`.
-    pub fn dirs(&self, dir: &str) -> Vec<String> {
-        let start = if dir.is_empty() { 0 } else { dir.len() + 1 };
-        let parent = |object: ObjectInfo| Some(object.key[..start + object.key[start..].find('/')?].to_owned());
-        let mut dirs: Vec<String> = self.objects(dir).filter_map(parent).collect();
-        dirs.dedup();
-        dirs
+    fn list<'a>(&'a self, dir: &'a str) -> StoreCall<'a, Vec<ObjectInfo>> {
+        self.list_after(dir, "")
+    }
+
+    fn list_after<'a>(&'a self, dir: &'a str, after: &'a str) -> StoreCall<'a, Vec<ObjectInfo>> {
+        Box::pin(async move { self.scan(prefix_of(dir), after.to_owned(), &|_| false).await })
+    }
+
+    /// Without the timelines that had no base yet. Other directories may have been empty.
+    fn list_dirs<'a>(&'a self, dir: &'a str) -> StoreCall<'a, Vec<String>> {
+        Box::pin(async move {
+            let query = VersionQuery { prefix: prefix_of(dir), is_for_dirs: true, ..VersionQuery::default() };
+            let listing = self.read_pages(query, &|_| false).await?;
+            let mut dirs = Vec::new();
+            for dir in listing.dirs {
+                let is_timeline = dir.rsplit('/').next().is_some_and(Archive::is_timeline);
+                let bases = format!("{dir}/{BASES}");
+                if !is_timeline || !self.list(&bases).await?.is_empty() {
+                    dirs.push(dir);
+                }
+            }
+            Ok(dirs)
+        })
+    }
+
+    fn delete<'a>(&'a self, _key: &'a str) -> StoreCall<'a, ()> {
+        Self::read_only()
+    }
+
+    fn as_earlier(&self) -> Option<&EarlierStore> {
+        Some(self)
     }
 }
 
@@ -140,25 +237,26 @@ mod tests {
     #[test]
     fn each_object_is_as_it_was_before_the_time() {
         let entries = [
-            ("Version", "t/overwritten", "attack", 5),
-            ("Version", "t/overwritten", "good", 1),
-            ("DeleteMarker", "t/deleted", "attack", 6),
-            ("Version", "t/deleted", "good", 2),
-            ("DeleteMarker", "t/pruned", "retention", 3),
-            ("Version", "t/pruned", "old", 1),
-            ("Version", "t/at-once", "attack", 4),
-            ("Version", "t/at-once", "good", 4),
-            ("Version", "u/planted", "attack", 5),
+            ("at-once", "attack", 4),
+            ("at-once", "good", 4),
+            ("at-once", "deletion", 4),
+            ("deleted", "deletion", 6),
+            ("deleted", "good", 2),
+            ("overwritten", "attack", 5),
+            ("overwritten", "good", 1),
+            ("planted", "attack", 5),
+            ("pruned", "deletion", 3),
+            ("pruned", "old", 1),
         ];
-        let element = |(kind, key, id, second)| {
-            let time = format!("<LastModified>1970-01-01T00:00:0{second}.000Z</LastModified>");
-            format!("<{kind}><Key>kv/{key}</Key><VersionId>{id}</VersionId>{time}</{kind}>")
-        };
-        let xml = format!("<R><IsTruncated>false</IsTruncated>{}</R>", entries.map(element).concat());
-        let mut versions = Versions::default();
-        versions.add(quick_xml::de::from_str(&xml).unwrap(), "kv/", 5000).unwrap();
-        let found: Vec<_> = versions.objects("t").map(|it| (versions.version_id(&it.key).unwrap(), it.key)).collect();
-        assert_eq!(found, ["t/at-once", "t/deleted", "t/overwritten"].map(|key| ("good".to_owned(), key.to_owned())));
-        assert_eq!(versions.dirs(""), ["t"]);
+        let mut listing = Listing::default();
+        for (key, id, second) in entries {
+            let object = ObjectInfo { key: key.to_owned(), bytes: 0, modified_unix_ms: second * 1000 };
+            let version = ObjectVersion { object, id: id.to_owned(), is_deletion: id == "deletion" };
+            listing.add(VersionPage { versions: vec![version], ..VersionPage::default() }, 5000);
+            assert_eq!(listing.is_past_time, second >= 5);
+        }
+        let found: Vec<_> =
+            listing.objects().map(|it| (it.key.as_str(), listing.changes[&it.key].id.as_str())).collect();
+        assert_eq!(found, [("at-once", "good"), ("deleted", "good"), ("overwritten", "good")]);
     }
 }

@@ -78,8 +78,7 @@ impl Backup {
                 Ok(Loaded { engine, fingerprint: hex(&file.digest()), role, summary })
             }
             Content::Archive(archive, target) => {
-                progress.begin("listing the archive", 0);
-                let restored = archive.restore(&archive.catalog().await?, *target, workspace, progress).await?;
+                let restored = archive.list_and_restore(*target, workspace, progress).await?;
                 let fingerprint = format!("{}/{}/{}", archive.timeline(), restored.applied.index, restored.revision);
                 Ok(Loaded::from_archive(restored, fingerprint, role))
             }

@@ -76,7 +76,7 @@ impl Newest {
         if is_own && catalog.last_index() <= origin.index {
             return Ok(Self::Backup);
         }
-        let restored = last.archive.restore(&catalog, RestoreTarget::LATEST, workspace, progress).await?;
+        let restored = last.archive.restore_listed(catalog, RestoreTarget::LATEST, workspace, progress).await?;
         let facts = StateFacts::read(&*restored.engine)?;
         workspace.clear(Some(restored)).await.map(|()| Self::Later(facts))
     }

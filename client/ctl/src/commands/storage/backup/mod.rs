@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Subcommand, ValueEnum};
 use holdfast_client::Client;
+use holdfast_client::proto::text::parse_past_time;
 use holdfast_client::proto::v1::doctor_check::Result as CheckResult;
 use holdfast_client::proto::v1::verify_archive_request::Level;
 use holdfast_client::proto::v1::{BackupProgress, DrillReport};
@@ -39,13 +40,16 @@ pub(crate) enum BackupCommand {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Tests credentials, put-if-absent, protection and clock of the object store; exit code 11 if it cannot be used
+    /// Tests credentials, put-if-absent, protection, clock and lifecycle rules of the store; exit code 11 if it is unfit
     Doctor,
     /// Restores the newest and a random revision on a member, and compares them with the cluster
     Drill {
         /// Directory for the reports drill-TIME.json and drill-TIME.txt
         #[arg(long, value_name = "DIR", default_value = ".")]
         report_dir: PathBuf,
+        /// Try `holdfast restore --as-of`: read an S3 bucket with versions as it was at this time, such as now or 1h
+        #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
+        as_of: Option<u64>,
     },
     /// Lists and changes the keys of an encrypted archive
     #[command(subcommand)]
@@ -106,10 +110,18 @@ pub(crate) async fn backup(session: &Session, command: BackupCommand) -> Result<
             printer.show(&report)?;
             unavailable_unless(report.checks.iter().all(|check| check.result() != CheckResult::Failed))
         }
-        BackupCommand::Drill { report_dir } => {
+        BackupCommand::Drill { report_dir, as_of } => {
             let creating = |error| Failure::file(&format!("cannot create {}", report_dir.display()), &error);
             std::fs::create_dir_all(&report_dir).map_err(creating)?;
-            let report = worker(session).await?.restore_drill(on_progress).await?;
+            let worker = worker(session).await?;
+            let report = match as_of {
+                // 0 would request an ordinary drill.
+                Some(unix_ms) => worker.restore_drill_as_of(unix_ms.max(1), on_progress).await?,
+                None => worker.restore_drill(on_progress).await?,
+            };
+            if as_of.is_some() && report.as_of_unix_ms == 0 {
+                return Err(Failure::error("--as-of not tried: the member has an earlier version; upgrade it"));
+            }
             printer.show(&report)?;
             write_reports(&report, &report_dir)?;
             unavailable_unless(report.has_passed)?;

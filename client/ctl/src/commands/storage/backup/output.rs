@@ -215,6 +215,9 @@ impl Simple for PruneReport {
             counted(self.objects, "object"),
             counted(self.bases, "base")
         )];
+        if self.locked_objects > 0 {
+            lines.push(format!("Kept until the store's lock ends: {}.", counted(self.locked_objects, "object")));
+        }
         if !self.kept_because.is_empty() {
             lines.push(format!("Warning: old objects are kept, because {}", self.kept_because));
         }
@@ -228,7 +231,11 @@ impl ToJson for PruneReport {
             .always("dry_run", self.dry_run)
             .always("bases", self.bases)
             .always("objects", self.objects);
-        object.always("bytes", self.bytes).unless_zero("kept_because", &self.kept_because).into()
+        object
+            .always("bytes", self.bytes)
+            .unless_zero("locked_objects", self.locked_objects)
+            .unless_zero("kept_because", &self.kept_because)
+            .into()
     }
 }
 
@@ -261,7 +268,12 @@ impl Simple for DrillReport {
         let result = if self.has_passed { "passed" } else { "FAILED" };
         let mut lines = vec![
             format!("Restore drill {result}: {}, on {}", utc_text(self.started_unix_ms), self.member_name),
-            format!("Recovery point:  {:.1} s of writes were not archived yet", seconds(self.recovery_point_ms)),
+            match self.as_of_unix_ms {
+                0 => {
+                    format!("Recovery point:  {:.1} s of writes were not archived yet", seconds(self.recovery_point_ms))
+                }
+                unix_ms => format!("As of:           {}", utc_text(unix_ms)),
+            },
             format!("Gaps:            {}", self.gaps),
         ];
         for (name, restore) in ["Newest state:", "Random point:"].iter().zip(&self.restores) {
@@ -283,6 +295,7 @@ impl ToJson for DrillReport {
             .always("passed", self.has_passed)
             .always("started", utc_text(self.started_unix_ms))
             .always("member", &self.member_name)
+            .unless_zero("as_of_unix_ms", self.as_of_unix_ms)
             .always("recovery_point_ms", self.recovery_point_ms)
             .always("gaps", self.gaps)
             .always("restores", list(&self.restores))
