@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_base::env::FaultyDisk;
 use holdfast_node::archive::{
-    Archive, ArchiveSettings, ArchiveStore, Catalog, Progress, Restored, Retention, StoreLocation, Verified, Workspace,
-    hash_keys,
+    Archive, ArchiveSettings, ArchiveStore, Catalog, EarlierStore, Progress, Restored, Retention, StoreLocation,
+    Verified, Workspace, hash_keys,
 };
 use holdfast_proto::v1::{BackupStatusResponse, RestoreTarget};
 use holdfast_store::mvcc;
@@ -82,6 +82,24 @@ impl ArchiveCopy {
             sleep(Duration::from_millis(200)).await;
         }
         Err(format!("the archive did not catch up: {last:?}"))
+    }
+
+    /// The store as it was at a time, read with its faults. It has only the log that the target needs.
+    pub async fn as_of(
+        cluster: &SimCluster,
+        timeline: &str,
+        unix_ms: u64,
+        target: RestoreTarget,
+    ) -> Result<Self, String> {
+        let earlier = EarlierStore::new(Arc::new(cluster.object_store()), unix_ms);
+        let archive = Archive::new(&ArchiveStore::without_key(Arc::new(earlier)), timeline);
+        let catalog = archive.catalog_for(Some(target), &Progress::default()).await;
+        Ok(Self { archive, catalog: catalog.map_err(|error| error.to_string())? })
+    }
+
+    /// The keys of the manifests.
+    pub fn bases(&self) -> Vec<String> {
+        self.catalog.bases.iter().map(|base| base.info.key.clone()).collect()
     }
 
     pub async fn restore(&self, target: RestoreTarget) -> Result<Restored, String> {

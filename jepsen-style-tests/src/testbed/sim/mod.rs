@@ -31,7 +31,7 @@ mod trace;
 
 pub use cluster::SimCluster;
 pub use cluster_options::{ClusterOptions, LOG_SLOTS};
-pub use object_store::StoreFaults;
+pub use object_store::{RequestCounts, StoreFaults};
 pub use region::Region;
 pub use regions::{Regions, eventually};
 pub use seed_sweep::{SweepSummary, sweep_seeds};

@@ -9,6 +9,7 @@ mod earlier_data;
 pub(crate) mod encryption;
 mod faults;
 pub(crate) mod fixture;
+mod habits;
 mod history;
 mod kms;
 mod measurements;

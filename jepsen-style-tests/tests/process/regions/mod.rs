@@ -1,7 +1,7 @@
 //! Secondary clusters and switches of the primary, through `holdfastctl`. `make regions` runs those of `rounds.rs`.
 
 mod clients;
-mod fixture;
+pub(crate) mod fixture;
 mod following;
 mod forced;
 mod go_client;

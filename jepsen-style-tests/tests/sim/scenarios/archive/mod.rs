@@ -1,4 +1,5 @@
-//! Scenarios in which the object store of the archive is away, and of the secondaries that follow an archive.
+//! Scenarios in which the object store of the archive is away or has the habits of real ones, and of the secondaries
+//! that follow an archive.
 
 pub mod regions;
 pub mod replaced;
@@ -11,9 +12,9 @@ use futures::future::join_all;
 use holdfast_base::env::CrashPolicy;
 use holdfast_base::rt;
 use holdfast_base::types::Revision;
-use holdfast_jepsen::testbed::sim::archive::{ArchiveCopy, read, settings, status};
-use holdfast_jepsen::testbed::sim::{self, ClusterOptions, SimCluster, StoreFaults, Trace};
-use holdfast_node::archive::ArchiveSettings;
+use holdfast_jepsen::testbed::sim::archive::{ArchiveCopy, busy_settings_in, read, settings, status};
+use holdfast_jepsen::testbed::sim::{self, ClusterOptions, Region, SimCluster, StoreFaults, Trace};
+use holdfast_node::archive::{ArchiveSettings, StoreError};
 use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_proto::v1::RestoreTarget;
 use madsim::rand::{Rng as _, thread_rng};
@@ -101,7 +102,12 @@ pub async fn archive_outage(trace: Trace, outage: Duration) {
     sleep(Duration::from_secs(5)).await;
     history.write(&cluster, 30).await;
     let delay_max = Duration::from_millis(300);
-    cluster.object_store().set_faults(StoreFaults { delay_max, failed: 0.2, lost_answers: 0.2, old_listings: 0.0 });
+    cluster.object_store().set_faults(StoreFaults {
+        delay_max,
+        failed: 0.2,
+        lost_answers: 0.2,
+        ..StoreFaults::default()
+    });
     history.write(&cluster, 10).await;
     let copy = caught_up(&cluster).await;
     assert_eq!(copy.verify().await, Ok(Vec::new()));
@@ -144,6 +150,38 @@ pub async fn archive_gap(trace: Trace) {
     cluster.end().await;
 }
 
+/// The store throttles, fails calls, and locks objects for longer than retention keeps them. Bases are deleted all the
+/// same, drills pass, and the versions still have the state whose base is gone.
+pub async fn archive_habits(trace: Trace) {
+    let (cluster, mut history) = started(&trace, busy_settings_in(Region::default())).await;
+    let lock = Duration::from_secs(40);
+    cluster.object_store().set_faults(StoreFaults {
+        failed: 0.05,
+        is_throttling: true,
+        lock,
+        ..StoreFaults::default()
+    });
+    let base = caught_up(&cluster).await.bases().pop().expect("a base");
+    let timeline = status(&cluster, 0).await.expect("a status").timeline;
+    sleep(Duration::from_secs(2)).await;
+    let (unix_ms, revision, begun) = (rt::wall_unix_ms(), history.newest(), Instant::now());
+    sleep(Duration::from_secs(2)).await;
+    loop {
+        history.write(&cluster, 1).await;
+        let is_deleted =
+            cluster.object_store().frozen().get(&format!("{timeline}/{base}")).await == Err(StoreError::NotFound);
+        if is_deleted && status(&cluster, 0).await.expect("a status").drill_passed_unix_ms > unix_ms {
+            break;
+        }
+        assert!(begun.elapsed() < 3 * lock, "no drill has passed, or {base} is kept; deleted: {is_deleted}");
+    }
+    let earlier = ArchiveCopy::as_of(&cluster, &timeline, unix_ms, RestoreTarget::LATEST).await;
+    history.check(&earlier.unwrap_or_else(|error| panic!("{error}")), RestoreTarget::LATEST, revision).await;
+    history.check(&caught_up(&cluster).await, RestoreTarget::LATEST, history.newest()).await;
+    trace.log(format!("{:?}", cluster.object_store().counts()));
+    cluster.end().await;
+}
+
 /// HOLDFAST_SIM_OUTAGE_S=3600 takes the store away for an hour.
 #[test]
 fn archive_outages_under_many_seeds() {
@@ -157,4 +195,9 @@ fn archive_outages_under_many_seeds() {
 #[test]
 fn archive_gaps_under_many_seeds() {
     under_many_seeds(archive_gap);
+}
+
+#[test]
+fn archive_habits_under_many_seeds() {
+    under_many_seeds(archive_habits);
 }
