@@ -318,7 +318,7 @@ impl Archive {
         self.put(&key, stored).await.map(|()| key)
     }
 
-    /// The objects in `dir`, or all if that is empty. Sorted by key. Of an earlier state, only those that restores need.
+    /// The objects in `dir`, or all if that is empty. Sorted by key. Of an earlier state, only what restores need.
     pub(super) async fn list(&self, dir: &str) -> Result<Vec<ObjectInfo>, ArchiveError> {
         if let Some(store) = self.store().as_earlier() {
             let timeline = EarlierTimeline { archive: self, store };

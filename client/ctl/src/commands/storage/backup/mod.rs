@@ -40,7 +40,7 @@ pub(crate) enum BackupCommand {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Tests credentials, put-if-absent, protection, clock and lifecycle rules of the store; exit code 11 if it is unfit
+    /// Tests credentials, put-if-absent, protection, clock and lifecycle of the store; exit code 11 if it is unfit
     Doctor,
     /// Restores the newest and a random revision on a member, and compares them with the cluster
     Drill {
