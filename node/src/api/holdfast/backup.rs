@@ -246,8 +246,11 @@ impl Backup for BackupService {
     }
 
     async fn drill(&self, request: Request<DrillRequest>) -> Result<Response<Updates>, Status> {
-        self.stream((&self.drill, Subject::None), request, |_, archiver, job| async move {
-            archiver.drill(&job.progress).await.map(Update::Drill)
+        self.stream((&self.drill, Subject::None), request, |request, archiver, job| async move {
+            match request.as_of_unix_ms {
+                0 => archiver.drill(&job.progress).await.map(Update::Drill),
+                unix_ms => archiver.drill_as_of(unix_ms, &job.progress).await.map(Update::Drill),
+            }
         })
         .await
     }
