@@ -158,10 +158,7 @@ pub struct ClientServices {
     /// For calls that other members pass on.
     proxied: net::Handler,
     context: ApiContext,
-    components: Components,
-    archiver: Option<Archiver>,
-    replicator: Arc<Replicator>,
-    monitor: Monitor,
+    options: ApiOptions,
 }
 
 pub fn client_services(options: &ApiOptions) -> ClientServices {
@@ -226,17 +223,7 @@ pub fn client_services(options: &ApiOptions) -> ClientServices {
         router: handler(etcd::reflection::add(routes)),
         direct: Box::new(move |path, head, message| wire::direct::call(&kv, path, head, message)),
     });
-    let ApiOptions { components, archiver, replicator, monitor, .. } = options.clone();
-    ClientServices {
-        grpc,
-        inbound_calls: InboundCalls::default(),
-        proxied,
-        context,
-        components,
-        archiver,
-        replicator,
-        monitor,
-    }
+    ClientServices { grpc, inbound_calls: InboundCalls::default(), proxied, context, options: options.clone() }
 }
 
 /// Largest message that a client may send, in bytes.
@@ -246,7 +233,7 @@ pub fn message_bytes_max(limits: &Limits) -> usize {
 
 /// Services of the peer port.
 pub fn peer_routes(clients: &ClientServices, gate: PeerGate, raft: RaftService, http: axum::Router) -> net::Handler {
-    let components = &clients.components;
+    let components = &clients.options.components;
     let bytes_max = PEER_MESSAGE_BYTES_MAX;
     let raft = RaftServer::new(raft).max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
     let peer = PeerServer::new(peer::PeerService::new(&clients.context, components));
@@ -254,10 +241,10 @@ pub fn peer_routes(clients: &ClientServices, gate: PeerGate, raft: RaftService, 
     let peer_scrub = PeerScrubServer::new(peer::scrub::PeerScrubService::new(components));
     let archiver = ArchiverServer::new(holdfast::backup::ArchiverService {
         member: Arc::clone(&components.member),
-        archiver: clients.archiver.clone(),
-        replicator: Arc::clone(&clients.replicator),
+        archiver: clients.options.archiver.clone(),
+        replicator: Arc::clone(&clients.options.replicator),
     });
-    let monitor = MonitorServer::new(holdfast::operations::MonitorService(clients.monitor.clone()));
+    let monitor = MonitorServer::new(holdfast::operations::MonitorService(clients.options.monitor.clone()));
     let repair = RepairServer::new(RepairService::new(Arc::clone(&components.member)));
     let services = Routes::new(raft)
         .add_service(repair.max_decoding_message_size(bytes_max))

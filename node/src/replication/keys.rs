@@ -132,7 +132,7 @@ impl Replicator {
             return Ok(());
         }
         Err(format!(
-            "the old master key may still be needed: {}; give all members a key that stays and try again, or give --force",
+            "the old master key may still be needed: {}; give all members a key that stays, or give --force",
             problems.join("; ")
         ))
     }

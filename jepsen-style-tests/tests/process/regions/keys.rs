@@ -1,6 +1,8 @@
 //! Changes of master keys, and switchovers, while some readers of an encrypted archive lack a key.
 
-use holdfast_client::proto::v1::ReplicationStatus;
+use holdfast_client::proto::v1::replication_client::ReplicationClient;
+use holdfast_client::proto::v1::replication_status::Role;
+use holdfast_client::proto::v1::{DemoteRequest, ReplicationStatus};
 use holdfast_jepsen::testbed::process::{ProcessCluster, holdfastctl_bin};
 
 use super::fixture::Region;
@@ -70,9 +72,15 @@ async fn removal_and_switchover_wait_until_the_other_cluster_has_the_key() {
     // The archive of west has only the old key.
     expect(&east.switch_to(&west), 1, &["could not read each other's archive", "wrong key"]);
     expect(&west.ctl(&format!("backup keys add {new}")), 0, &[]);
+    expect(&east.ctl(&format!("{remove} --force")), 0, &[]);
+    // `holdfastctl` would wait for the secondary, which has stalled.
+    let successor = west.wait_role(Role::Secondary).await.cluster;
+    let demoted = ReplicationClient::new(east.channel(0)).demote(DemoteRequest { epoch: 0, successor }).await;
+    assert!(demoted.unwrap_err().message().contains("the last report of secondary west"));
 
     install(&[&new], &of_west);
     wait_for_report(&east, &[&new_id]).await;
+    expect(&east.ctl(&format!("backup keys add {old}")), 0, &[]);
     expect(&east.ctl(&remove), 0, &[]);
     east.put("key", "value").await;
     expect(&east.switch_to(&west), 0, &[]);

@@ -52,7 +52,7 @@ pub trait Disk: Debug + Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Whether each write takes new blocks, as on ZFS and btrfs. Then allocated blocks and written zeros reserve nothing.
+    /// Whether each write takes new blocks, as on ZFS and btrfs. Then allocated blocks reserve nothing.
     fn is_copy_on_write(&self, _dir: &Path) -> bool {
         false
     }
