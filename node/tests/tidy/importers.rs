@@ -25,7 +25,7 @@ const RULES: [Rule; 16] = [
     },
     Rule {
         paths: &["object_store", "reqwest"],
-        allowed: &["archive/store/remote.rs", "archive/store/versions.rs", "net/dial/page.rs"],
+        allowed: &["archive/store/remote.rs", "archive/store/errors.rs", "archive/store/s3.rs", "net/dial/page.rs"],
         why: "the object store is a trait, so that the simulator can make it fail",
     },
     Rule {
