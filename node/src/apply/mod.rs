@@ -23,7 +23,7 @@ mod worker;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 pub use batch_limit::{BATCHES_IN_FLIGHT_MIN, BatchLimit};
 pub use corrupt_entries::CorruptEntries;
@@ -70,8 +70,6 @@ pub struct Applier {
     pub key_counts: KeyCounts,
     pub metrics: StateMetrics,
     pub batch_limit: BatchLimit,
-    /// The highest [`state::Effects::records_percent`] since its reader has reset it.
-    pub records_percent: AtomicU64,
     /// The last applied entry, for readers.
     pub applied: rt::watch::Sender<LogId>,
     /// What this member has proposed, and waits for.
@@ -168,7 +166,7 @@ impl Applier {
     /// After the write: updates leases, watchers, readers and callers.
     fn publish(&self, entries: Vec<CommittedEntry>, effects: state::Effects) {
         metrics::record_effects(&self.metrics, &effects);
-        self.records_percent.fetch_max(effects.records_percent, Ordering::Relaxed);
+        self.steps.note_records_percent(&effects);
         if !effects.is_seeded {
             self.update_caches(&effects);
         }

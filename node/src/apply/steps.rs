@@ -1,7 +1,9 @@
-//! How long the steps of apply took: the last ones are kept for traces, and slow ones are logged.
+//! How long the steps of apply took: the last ones are kept for traces, and slow ones are logged. Also how full
+//! they found the idempotency records.
 
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_base::rt::{self, Instant};
@@ -24,15 +26,25 @@ type Step = (RangeInclusive<u64>, Range<Instant>);
 pub struct ApplySteps {
     last: Mutex<VecDeque<Step>>,
     event_limit: rt::LogLimit,
+    records_percent: AtomicU64,
 }
 
 impl Default for ApplySteps {
     fn default() -> Self {
-        Self { last: Mutex::default(), event_limit: rt::LogLimit::new(EVENT_INTERVAL) }
+        Self { last: Mutex::default(), event_limit: rt::LogLimit::new(EVENT_INTERVAL), records_percent: 0.into() }
     }
 }
 
 impl ApplySteps {
+    pub fn note_records_percent(&self, effects: &Effects) {
+        self.records_percent.fetch_max(effects.records_percent, Ordering::Relaxed);
+    }
+
+    /// The highest [`Effects::records_percent`] since the last call.
+    pub fn take_records_percent(&self) -> u64 {
+        self.records_percent.swap(0, Ordering::Relaxed)
+    }
+
     pub fn record(&self, indexes: RangeInclusive<u64>, time: Range<Instant>) {
         let mut steps = self.last.lock();
         steps.truncate(STEPS_MAX - 1);

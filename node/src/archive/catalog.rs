@@ -8,7 +8,7 @@ use holdfast_proto::v1::{ArchiveInspection, ArchiveListing, DrillReport, Restora
 
 use super::error::split_damage;
 use super::objects::{BASES, DRILLS, ENDS, EPOCHS, FILES, LOG, PROBES, PRUNED, SECONDARIES, numbers_in};
-use super::signals::{RESUMED, SIGNALS};
+use super::store::signals::{RESUMED, SIGNALS};
 use super::{Archive, ArchiveError, Base, ObjectInfo};
 
 /// The newest records of the log's end that are tried, until one is whole.

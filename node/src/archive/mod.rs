@@ -12,7 +12,7 @@
 //!   do so at once. A hash chain over the entries proves that segments belong together.
 //! - With a key, all objects are encrypted and authenticated (`encryption/`).
 //! - A secondary cluster reads the log as it grows (`tail.rs`), and finds the next primary in `epochs/`.
-//! - Readers poll for `signals.rs`, because listings cost twelve times as much.
+//! - Readers poll for `store/signals.rs`, because listings cost twelve times as much.
 //! - A restore that continues in the same store marks the timelines that it replaces (`epochs/lineage.rs`).
 //! - Only `archiver/` needs a running member. It decides who uploads what, and when.
 //!
@@ -32,7 +32,6 @@ mod replay;
 mod restore;
 mod retention;
 mod segment;
-mod signals;
 mod state_hash;
 mod store;
 mod tail;
@@ -54,10 +53,10 @@ pub use replay::{Stop, write_effects};
 pub use restore::{Restored, Workspace};
 pub use retention::Retention;
 pub use segment::{SEGMENT_BYTES, Segment, start_of_chain, unix_ms_of};
-pub use signals::SignalReader;
 pub use state_hash::{KeysHash, hash_keys};
 #[cfg(not(madsim))]
 pub use store::RemoteStores;
+pub use store::signals::SignalReader;
 pub use store::{
     BucketRules, EarlierStore, MemoryObjectStore, ObjectInfo, ObjectStore, ObjectStoreFactory, ObjectVersion, PutMode,
     StoreAccess, StoreCall, StoreError, StoreLocation, VersionMarker, VersionPage, VersionQuery, check_url,

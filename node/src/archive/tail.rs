@@ -18,7 +18,7 @@ use super::catalog::{ENDS_READ_MAX, log_end_in};
 use super::error::split_damage;
 use super::objects::{ENDS, LOG};
 use super::segment::is_fork;
-use super::signals::{LISTING_INTERVAL_MAX, QUIET_TIME};
+use super::store::signals::{LISTING_INTERVAL_MAX, QUIET_TIME};
 use super::{
     Archive, ArchiveError, Catalog, FOLLOWED_LOG_END_INTERVAL, LOG_END_INTERVAL, SEGMENT_BYTES, Segment, SegmentEntry,
     is_future,

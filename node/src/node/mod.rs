@@ -363,7 +363,6 @@ fn new_applier(
         key_counts: KeyCounts::default(),
         metrics: metrics.state.clone(),
         batch_limit: Default::default(),
-        records_percent: Default::default(),
         lease_epoch,
         applied: applied_seen,
         pending_parts: PendingParts::new(member),

@@ -1,7 +1,7 @@
 //! What a primary knows of its secondaries. Belongs to [`FeatureLevel::SECONDARY_REPORTS`].
 //!
 //! The clusters share only the archive. So the leader of a secondary puts reports there, and a member of the primary
-//! reads them when an operator asks. A secondary that has lost its access shows by the age of its last report.
+//! reads them for each status. A secondary that has lost its access shows by the age of its last report.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use holdfast_base::rt;
 use holdfast_base::types::FeatureLevel;
 
 use super::Archiver;
-use crate::archive::signals::QUIET_TIME;
+use crate::archive::store::signals::QUIET_TIME;
 use crate::archive::{ArchiveError, FOLLOWED_LOG_END_INTERVAL, LOG_END_INTERVAL};
 use crate::member::Deadline;
 

@@ -14,7 +14,7 @@ use holdfast_store::{mvcc, state};
 
 use super::Archiver;
 use super::knowledge::{FIRST_DELAY, Failure};
-use crate::archive::signals::QUIET_TIME;
+use crate::archive::store::signals::QUIET_TIME;
 use crate::archive::{Archive, ArchiveError, SEGMENT_BYTES, Segment, SegmentEntry, is_future, start_of_chain};
 use crate::member::{Deadline, Member};
 

@@ -105,8 +105,8 @@ impl Archive {
         Ok(BackupOrigin { history_id, peer_urls, ..BackupOrigin::default() })
     }
 
-    /// A cluster with a quorum writes a new one within [`crate::archive::LOG_END_INTERVAL`] of a [signal](Self::signal),
-    /// and every minute without one: a record of the log's end, or else a probe.
+    /// A cluster with a quorum writes a new one within [`crate::archive::LOG_END_INTERVAL`] of a
+    /// [signal](Self::signal), and every minute without one: a record of the log's end, or else a probe.
     pub async fn last_sign_of_life(&self) -> Result<Option<ObjectInfo>, ArchiveError> {
         let (ends, probes) = try_join(self.list(ENDS), self.list(PROBES)).await?;
         Ok(ends.into_iter().chain(probes).max_by_key(|object| (object.modified_unix_ms, object.key.clone())))

@@ -12,6 +12,7 @@ mod options;
 mod remote;
 #[cfg(not(madsim))]
 mod s3;
+pub(super) mod signals;
 mod versions;
 
 use std::fmt::Debug;

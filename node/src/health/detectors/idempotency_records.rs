@@ -1,7 +1,6 @@
 //! Detects that the records of idempotency keys are filling up, before writes with a key fail.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_base::rt;
@@ -42,7 +41,7 @@ impl RecordsLevel {
 pub async fn run(health: Arc<Health>) {
     rt::every(POLL_INTERVAL, async move || {
         // A member whose records have space reads nothing.
-        let met_percent = health.member.applier().records_percent.swap(0, Ordering::Relaxed);
+        let met_percent = health.member.applier().steps.take_records_percent();
         if RecordsLevel::of(met_percent).max(*health.records_level.lock()) == RecordsLevel::Enough {
             return;
         }

@@ -60,7 +60,7 @@ pub struct Predecessors {
     peer_urls: Vec<String>,
     /// In the archive of the restored cluster, as of [`Self::find`].
     timelines: Vec<RelatedTimeline>,
-    /// When their clusters were asked for a sign of life.
+    /// When a sign of life was requested from their clusters.
     signaled_at: OnceLock<rt::Instant>,
     /// Why that archive cannot be read, and the code that confirms it.
     unreadable: Option<(String, String)>,

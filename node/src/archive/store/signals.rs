@@ -1,4 +1,4 @@
-//! Empty objects with known names, which tell a reader that a listing would show something new (decisions/0041).
+//! Empty objects with known names, which announce that a listing would show something new (decisions/0041).
 //!
 //! ```text
 //! signals/<number>-<digest>    there is a new record or mark, or a restore wants a sign of life
@@ -15,16 +15,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_base::rt;
 
-use super::objects::{OBJECT_TIMEOUT, key_of, numbers_in, sha256, store_error};
-use super::{Archive, ArchiveError, PutMode, StoreError};
+use crate::archive::objects::{OBJECT_TIMEOUT, key_of, numbers_in, sha256, store_error};
+use crate::archive::{Archive, ArchiveError, PutMode, StoreError};
 
-pub(super) const SIGNALS: &str = "signals";
-pub(super) const RESUMED: &str = "resumed";
+pub(in crate::archive) const SIGNALS: &str = "signals";
+pub(in crate::archive) const RESUMED: &str = "resumed";
 
 /// A log without a new segment for this long is quiet: its readers wait for a signal, and its end is recorded rarely.
-pub(super) const QUIET_TIME: Duration = Duration::from_secs(30);
+pub(in crate::archive) const QUIET_TIME: Duration = Duration::from_secs(30);
 /// Also without a signal.
-pub(super) const LISTING_INTERVAL_MAX: Duration = Duration::from_secs(180);
+pub(in crate::archive) const LISTING_INTERVAL_MAX: Duration = Duration::from_secs(180);
 /// After a signal, each poll lists for this long, because a store may list a new object late.
 const LISTING_TIME: Duration = Duration::from_secs(10);
 /// Signals that a listing may lack.
@@ -51,7 +51,7 @@ impl Archive {
     }
 
     /// Signals before `put` too, in case this member stops after it.
-    pub(super) async fn signaled(
+    pub(in crate::archive) async fn signaled(
         &self,
         put: impl Future<Output = Result<String, ArchiveError>>,
     ) -> Result<(), ArchiveError> {
@@ -61,11 +61,11 @@ impl Archive {
     }
 
     /// Call it after the segment that follows `index` is stored.
-    pub(super) async fn signal_resumed(&self, index: u64) -> Result<(), ArchiveError> {
+    pub(in crate::archive) async fn signal_resumed(&self, index: u64) -> Result<(), ArchiveError> {
         self.create_empty(&key_in(RESUMED, index)).await.map(drop)
     }
 
-    pub(super) async fn has_resumed(&self, index: u64) -> Result<bool, ArchiveError> {
+    pub(in crate::archive) async fn has_resumed(&self, index: u64) -> Result<bool, ArchiveError> {
         self.has(&key_in(RESUMED, index)).await
     }
 
