@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_base::types::{FeatureLevel, MemberRole};
+use holdfast_base::types::{FeatureLevel, MemberRole, ScrubLimits};
 use holdfast_node::archive::ArchiveSettings;
 use holdfast_node::member::Placement;
 use holdfast_node::raft::LogSizeLimits;
@@ -34,6 +34,8 @@ pub struct ClusterOptions {
     /// Of nodes that are no ordinary data members.
     pub roles: BTreeMap<NodeIndex, MemberRole>,
     pub placement: Placement,
+    /// By default so frequent that the log is never quiet.
+    pub scrub: ScrubLimits,
     pub archive: Option<ArchiveSettings>,
     /// Shared by all nodes.
     pub object_stores: ObjectStores,
@@ -54,6 +56,7 @@ impl Default for ClusterOptions {
             feature_levels: BTreeMap::new(),
             roles: BTreeMap::new(),
             placement: Placement::default(),
+            scrub: super::limits::limits().scrub,
             archive: None,
             object_stores: ObjectStores::default(),
             wall_offset_ms: 0,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use holdfast_base::env::CrashPolicy;
+use holdfast_base::types::ScrubLimits;
 use holdfast_client::Switch;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::archive::{ArchiveCopy, settings};
@@ -25,8 +26,13 @@ const STOP_TIME: Duration = Duration::from_secs(20);
 
 async fn archived_cluster(trace: &Trace) -> (SimCluster, Acked) {
     // The simulator's clocks begin before the first revision that a clock can give.
-    let options =
-        ClusterOptions { joins: true, archive: Some(settings()), wall_offset_ms: TEN_YEARS_MS, ..Default::default() };
+    let options = ClusterOptions {
+        scrub: ScrubLimits::default(),
+        joins: true,
+        archive: Some(settings()),
+        wall_offset_ms: TEN_YEARS_MS,
+        ..Default::default()
+    };
     let (cluster, mut acked) = (SimCluster::start(&options, trace.clone()), Acked::new());
     let inits = members::keep_initializing(&cluster, &InitRequest::default());
     put_many(&cluster, 0..20, &mut acked).await;
@@ -82,7 +88,7 @@ async fn replace_through_archive(trace: Trace, switched_off: Option<Switch>) {
         let client = client_of(&cluster, A_WHILE);
         on_client(&cluster, async move { client.switch_off(switch, "eve", "a test").await }).await.expect("a switch");
     }
-    // Until its log is quiet, it shows life without a request.
+    // Then its log is quiet, and it shows life in time only on request.
     sleep(Duration::from_secs(thread_rng().gen_range(30..90))).await;
     let new = cluster.join("a");
     cluster.isolate(new);

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use holdfast_base::types::ScrubLimits;
 use holdfast_client::Client;
-use holdfast_jepsen::testbed::sim::{Regions, Trace};
+use holdfast_jepsen::testbed::sim::{ClusterOptions, Regions, Trace};
 use holdfast_proto::v1::promote_request::Force;
 use holdfast_proto::v1::replication_status::Role;
 use madsim::rand::{Rng as _, thread_rng};
 use madsim::time::{Instant, sleep};
 
-use super::{EAST, WEST, count_keys, follow, put_keys, run, two_clusters, wait_equal, wait_status};
+use super::{EAST, WEST, count_keys, follow, put_keys, run, wait_equal, wait_status};
 use crate::under_many_seeds;
 
 /// The list prices of S3, in dollars. A listing costs as much as a put, and a deletion nothing.
@@ -22,6 +23,10 @@ const SETTLING_TIME: Duration = Duration::from_secs(50);
 const IDLE_TIME: Duration = Duration::from_secs(180);
 const BUSY_TIME: Duration = Duration::from_secs(30);
 const WRITE_INTERVAL: Duration = Duration::from_millis(500);
+
+fn quiet_clusters() -> [ClusterOptions; 2] {
+    std::array::from_fn(|_| ClusterOptions { scrub: ScrubLimits::default(), ..ClusterOptions::default() })
+}
 
 fn dollars(regions: &Regions) -> f64 {
     let counts = [EAST, WEST].map(|region| regions.cluster(region).object_store().counts());
@@ -54,7 +59,7 @@ async fn busy_dollars(regions: &Regions, client: &Client) -> f64 {
 
 /// The figures of docs/operate/backup.md, without the hourly maintenance.
 async fn monthly_bill(trace: Trace) {
-    run(trace, two_clusters(), async move |regions| {
+    run(trace, quiet_clusters(), async move |regions| {
         let idle = idle_dollars(regions).await;
         let busy = busy_dollars(regions, &regions.client(&[EAST], None)).await;
         let (east, _) = follow(regions).await;
@@ -73,7 +78,7 @@ async fn quiet_primary(trace: Trace) {
     const LAG_MAX: Duration = Duration::from_millis(1000);
     const SHOWN_LAG_MS_MAX: u64 = 22_000;
     const FENCE_TIME_MAX: Duration = Duration::from_millis(2500);
-    run(trace, two_clusters(), async |regions| {
+    run(trace, quiet_clusters(), async |regions| {
         let (east, west) = follow(regions).await;
         for (number, pause_s) in [10, 25, 30, 90].into_iter().enumerate() {
             for _ in 0..thread_rng().gen_range(pause_s..pause_s + 10) {
