@@ -66,8 +66,8 @@ step_render() {
     prints 'set auth.existingSecret' helm template db "$chart" --set init.follow.from=/a
     prints 'image: "mirror:5000/team/holdfast:' \
         helm template db "$chart" --set global.imageRegistry=mirror:5000,image.repository=ghcr.io/team/holdfast
-    prints 'storageClassName: fast' helm template db "$chart" --set global.storageClass=fast
-    prints 'storageClassName: own' helm template db "$chart" --set global.storageClass=fast,persistence.storageClass=own
+    prints 'storageClassName: "fast"' helm template db "$chart" --set global.storageClass=fast
+    prints 'storageClassName: "own"' helm template db "$chart" --set global.storageClass=fast,persistence.storageClass=own
     prints 'name: login' helm template db "$chart" --set 'global.imagePullSecrets={login}'
     helm template db "$chart" --api-versions security.openshift.io/v1 >"$KUBE_DIR/openshift.yaml"
     ! grep -E '(runAsUser|runAsGroup|fsGroup):' "$KUBE_DIR/openshift.yaml" || fail "OpenShift rejects fixed ids"

@@ -18,7 +18,7 @@ use super::segment::unix_ms_of;
 use super::{Archive, ArchiveError, Base, Catalog, LOG_END_INTERVAL, Progress};
 
 /// A time up to this long after the archive's end is restored as if it were covered: a cluster that is lost or stopped
-/// has recorded its end that long ago.
+/// has recorded its end that long ago, unless its log was quiet.
 const UNRECORDED_MS_MAX: u64 = LOG_END_INTERVAL.as_millis() as u64 + 2000;
 /// Concurrent entries may enter the log in another order than they were dated.
 const REORDERED_MS_MAX: u64 = 10_000;

@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use holdfast_base::rt;
-use holdfast_node::config::TraceConfig;
+use holdfast_node::config::{TraceConfig, traces_endpoint};
 use holdfast_node::node::settings::Settings;
 use opentelemetry::{KeyValue, global};
 use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
@@ -59,7 +59,8 @@ fn endpoint(flag: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> Re
     let Some(url) = of_exporter("ENDPOINT").filter(|_| is_otlp && !is_disabled) else { return Ok(None) };
     match of_exporter("PROTOCOL").filter(|protocol| protocol != "grpc") {
         Some(protocol) => Err(format!("OTLP protocol not supported: {protocol}; use grpc, and the port for that")),
-        None => Ok(Some(url)),
+        // Without the value, which may have a password.
+        None => traces_endpoint(&url).map(Some).map_err(|it| format!("OTEL_EXPORTER_OTLP_ENDPOINT: expected {it}")),
     }
 }
 
@@ -104,12 +105,12 @@ mod tests {
     #[test]
     fn flag_comes_before_the_variables() {
         let chosen = |flag, more: &str| {
-            let all = format!("{more} OTEL_EXPORTER_OTLP_ENDPOINT=all");
+            let all = format!("{more} OTEL_EXPORTER_OTLP_ENDPOINT=http://all:1");
             endpoint(flag, |name| all.split(' ').find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.into())))
         };
         for (flag, more, expected) in [
-            (None, "", Some("all")),
-            (None, "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT=traces", Some("traces")),
+            (None, "", Some("http://all:1")),
+            (None, "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT=http://traces:1", Some("http://traces:1")),
             (None, "OTEL_SDK_DISABLED=TRUE", None),
             (None, "OTEL_TRACES_EXPORTER=none", None),
             (Some(""), "", None),
@@ -118,6 +119,8 @@ mod tests {
             assert_eq!(chosen(flag, more).unwrap().as_deref(), expected, "{flag:?} {more}");
         }
         assert!(chosen(None, "OTEL_EXPORTER_OTLP_PROTOCOL=http/protobuf").unwrap_err().contains("use grpc"));
+        let error = chosen(None, "OTEL_EXPORTER_OTLP_ENDPOINT=http://user:secret@host:1").unwrap_err();
+        assert!(error.contains("expected http://host:port") && !error.contains("secret"), "{error}");
         assert_eq!(endpoint(None, |_| None), Ok(None));
     }
 }

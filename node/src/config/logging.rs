@@ -63,7 +63,7 @@ pub(super) fn traces(flags: &LoggingFlags) -> TraceConfig {
 }
 
 /// Empty means off.
-pub(super) fn traces_endpoint(text: &str) -> Result<String, InvalidValue> {
+pub fn traces_endpoint(text: &str) -> Result<String, InvalidValue> {
     match text.parse::<http::Uri>() {
         _ if text.is_empty() => Ok(String::new()),
         Ok(url) if url.scheme_str() == Some("http") && url.port().is_some() && !text.contains('@') => {

@@ -39,6 +39,7 @@ use std::path::PathBuf;
 
 pub use compat_mode::CompatMode;
 pub use etcd_flags::{ETCD_ONLY_FLAGS, EtcdFlag, EtcdFlagPolicy, FlagLookup, look_up_flag};
+pub use logging::traces_endpoint;
 pub use resolve::resolve;
 pub use sources::{RawValue, Source, Sources, config_file_of};
 pub use table::{FlagKind, FlagSpec};

@@ -21,6 +21,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A KMS charges for each call, so reports repeat its answers for this long.
 const KMS_ANSWER_AGE_MAX: Duration = Duration::from_secs(60);
+/// From a promotion until the secondaries have reported to the new primary.
+const FIRST_REPORT_TIME: Duration = Duration::from_secs(60);
 
 pub(super) struct ReportedKeys {
     queried_at: rt::Instant,
@@ -123,16 +125,26 @@ impl Replicator {
     ) -> Result<(), String> {
         let members = self.query_keys(&staying, CHANGE_TIMEOUT).await;
         let mut problems: Vec<String> = members.iter().filter(|it| !has_any(it, &staying)).map(describe).collect();
-        for secondary in &self.secondaries() {
+        let (row, secondaries) = (self.member().replication(), self.secondaries());
+        for secondary in &secondaries {
             let lacking = secondary.member_keys.iter().filter(|it| !has_any(it, &staying));
             problems.extend(lacking.map(|member| describe_reported(secondary, member)));
+            if secondary.member_keys.is_empty() {
+                problems
+                    .push(format!("secondary {} has reported no keys", secondary.cluster.clone().unwrap_or_default()));
+            }
+        }
+        let since_change = Duration::from_millis(rt::wall_unix_ms().saturating_sub(row.changed_unix_ms));
+        if row.is_primary() && row.epoch_number() > 0 && secondaries.is_empty() && since_change < FIRST_REPORT_TIME {
+            problems.push("this cluster was just promoted, and no secondary has reported yet".to_owned());
         }
         problems.extend(reports_read.err().map(|error| format!("the reports of secondaries are unreadable ({error})")));
         if problems.is_empty() {
             return Ok(());
         }
         Err(format!(
-            "the old master key may still be needed: {}; give all members a key that stays, or give --force",
+            "the old master key may still be needed: {}; give all members a key that stays, allow a secondary 90 \
+             seconds to report that, and try again, or give --force",
             problems.join("; ")
         ))
     }

@@ -26,7 +26,7 @@ mod secondaries;
 mod status;
 mod switch;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,6 +70,8 @@ pub struct Replicator {
     reports: Mutex<secondaries::Reports>,
     reported_keys: Mutex<Option<keys::ReportedKeys>>,
     readings: secondaries::Readings,
+    /// The timelines in which this member has signaled a mark, with the revision of that.
+    signaled_marks: Mutex<BTreeSet<(String, i64)>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -107,6 +109,7 @@ impl Replicator {
             reports: Mutex::default(),
             reported_keys: Mutex::default(),
             readings: secondaries::Readings::default(),
+            signaled_marks: Mutex::default(),
         });
         let halt = replicator.member().halt();
         if !replicator.member().is_witness() {

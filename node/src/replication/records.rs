@@ -103,9 +103,9 @@ impl Checks {
         if is_due || checked.as_ref() != Some(&situation) {
             replicator.check_records(BACKGROUND_TIMEOUT).await?;
             self.signals.record_listing();
-            if member.feature_level()? >= FeatureLevel::ARCHIVE_SIGNALS {
+            replicator.request_reports();
+            if replicator.deps.archiver.as_ref().is_some_and(Archiver::has_signals) {
                 within(BACKGROUND_TIMEOUT, self.signals.begin_signals(archive)).await?;
-                replicator.request_reports();
             }
         }
         self.checked = Some(situation);
@@ -216,6 +216,7 @@ impl Replicator {
         let archive = self.archive_of(cluster)?;
         let mut listed = archive.list_epochs().await?;
         let same = listed.iter().filter(|entry| entry.jump == mark.jump()).take(MARKED_MAX);
+        let signal = (cluster.timeline.clone(), mark.jump());
         if try_join_all(same.map(|entry| archive.get_whole_epoch(entry, &mark.origin)))
             .await?
             .iter()
@@ -224,7 +225,11 @@ impl Replicator {
             archive.put_epoch(mark).await?;
             // So that of two clusters that do this at once, at least one sees the other.
             listed = archive.list_epochs().await?;
+        } else if !self.signaled_marks.lock().contains(&signal) {
+            // An earlier attempt may have stored the mark, and no signal.
+            archive.signal().await?;
         }
+        self.signaled_marks.lock().insert(signal);
         listed.retain(|entry| entry.jump != mark.jump());
         let newest = listed.last().cloned();
         listed.retain(|entry| entry.jump > 0);

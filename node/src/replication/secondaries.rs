@@ -24,8 +24,10 @@ use crate::member::Deadline;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Of reports whose problem is unchanged. Half of the silence that is a problem.
 const REPORT_INTERVAL: Duration = Duration::from_millis(LAG_MS_MAX / 2);
-/// Then an operator gets the reports of the reading before.
+/// Then an operator gets the reports of the reading before, and a problem if that is old.
 const FRESH_READING_TIMEOUT: Duration = Duration::from_secs(1);
+/// So that each member knows the secondaries, and a reading for an operator is short.
+const READING_INTERVAL_MAX: Duration = Duration::from_secs(900);
 /// A secondary that is this late and does not advance reports only this often. Its primary may be gone, and then
 /// nothing deletes reports.
 const LATE_INTERVAL: Duration = Duration::from_secs(600);
@@ -141,7 +143,8 @@ pub(super) async fn run(replicator: Arc<Replicator>) {
     loop {
         let requested = Box::pin(replicator.readings.requested.notified());
         let is_requested = rt::timeout(rt::periodic_pause(INTERVAL), requested).await.is_ok();
-        if is_requested && replicator.reads_reports() {
+        let is_old = replicator.reports.lock().read_at.is_none_or(|at| rt::elapsed_since(at) > READING_INTERVAL_MAX);
+        if (is_requested || is_old) && replicator.reads_reports() {
             let _reported_by_archiver = within(STORE_TIMEOUT, replicator.read_reports()).await;
             replicator.reports.lock().read_at = Some(rt::now());
             replicator.readings.ended.notify_waiters();
@@ -193,6 +196,15 @@ impl Replicator {
         let Some(archive) = self.own_archive().filter(|_| row.is_primary()) else { return Vec::new() };
         let reports = self.reports.lock();
         reports.list(archive.timeline(), row.epoch_number(), reports.listed_unix_ms)
+    }
+
+    /// On a primary that knows of secondaries, after [`Self::refresh_secondaries`].
+    pub(super) fn reading_problem(&self) -> Option<Problem> {
+        let age_ms = self.now_unix_ms().saturating_sub(self.reports.lock().listed_unix_ms);
+        let text = "secondaries not checked: the archive has not returned their newest reports in time; try again";
+        let age = Some(Duration::from_millis(age_ms));
+        (age_ms > LAG_MS_MAX && !self.secondaries().is_empty())
+            .then(|| Problem { age, ..Problem::new(text.to_owned(), Remedy::ARCHIVE_UNREADABLE) })
     }
 
     /// On a secondary. A primary that has never had a report does not know what it misses.

@@ -61,6 +61,7 @@ impl Replicator {
         if problems.is_empty() {
             problems.extend(self.reporting_problem());
         }
+        problems.extend(self.reading_problem());
         problems.extend(self.secondaries().iter().filter_map(super::secondaries::problem_of));
         problems
     }

@@ -204,7 +204,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with include "holdfast.storageClass" . }}
-        storageClassName: {{ . }}
+        storageClassName: {{ eq . "-" | ternary "" . | quote }}
         {{- end }}
         resources:
           requests: { storage: {{ $size }} }

@@ -185,6 +185,8 @@ async fn restore_as_of_passes_a_damaged_base() {
     expect(&ctl(&cluster, "backup now"), 0, &[]);
     let revision = put(&cluster, "newest").await;
     cluster.terminate(0).await;
+    // Of two changes in one second, the upload counts.
+    next_second().await;
     keys_in(&bucket, &files).iter().filter(|key| !old_chunks.contains(key)).for_each(|key| bucket.write(key, None));
     let restored = restore(&store, &format!("--to latest --as-of {}", next_second().await));
     expect(&restored, 0, &[&format!("Restored revision {revision},"), "archive damaged"]);

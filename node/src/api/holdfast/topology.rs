@@ -150,7 +150,7 @@ impl TopologyService {
             wait_ms => call.deadline.min(Deadline::after_ms(wait_ms.into())),
         };
         let finding = context.health().topology(deadline, |by| context.reads().read_barrier(by));
-        let (found, ()) = futures::future::join(finding, self.replicator.refresh_secondaries(deadline)).await;
+        let (found, ()) = futures::future::join(finding, self.replicator.refresh_secondaries(call.deadline)).await;
         let (assessment, mut local) = (found.assessment, self.certificate_problems());
         local.extend(self.archiver.iter().flat_map(Archiver::problems));
         local.extend(self.replicator.problems().into_iter().chain(context.migrator().problem()));

@@ -115,6 +115,9 @@ impl Archiver {
         let listing_ms = rt::elapsed_since(started).as_millis() as u64;
         let no_base = || ArchiveError::Local("the archive had no base at that time".to_owned());
         let base = &catalog.bases.last().ok_or_else(no_base)?.info;
+        if archive.lacks_versions() {
+            return Err(ArchiveError::Local("the bucket kept no versions at that time; turn versioning on".to_owned()));
+        }
         let reached = catalog.reach(base.index);
         if reached < catalog.last_index() {
             report.gaps = 1;

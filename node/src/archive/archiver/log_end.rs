@@ -51,7 +51,8 @@ impl Archiver {
     }
 
     fn log_end_interval(&self) -> Duration {
-        if !self.has_signals() {
+        // Only the leader polls for a request to show life.
+        if !self.has_signals() || !self.member().replica().is_leader() {
             LOG_END_INTERVAL
         } else if self.is_secondary() {
             INTERVAL_MAX
@@ -94,9 +95,11 @@ impl Archiver {
         self.reads().read_barrier(Deadline::after(BARRIER_TIMEOUT)).await.is_ok()
     }
 
-    /// Does nothing if this member has recorded the position already.
+    /// Before a stop. Adds the time if the last record may be old, and otherwise records only a new position.
     pub async fn record_log_end(&self) -> Result<(), ArchiveError> {
-        self.record_log_end_at(None).await.map(drop)
+        let is_quiet = self.has_signals() && self.is_last_segment_older_than(QUIET_TIME);
+        let unix_ms = if is_quiet { self.confirm_idle().await } else { None };
+        self.record_log_end_at(unix_ms).await.map(drop)
     }
 
     /// With the time, if all is archived. Returns whether it has written a record.

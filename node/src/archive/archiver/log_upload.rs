@@ -33,6 +33,7 @@ const GAP_DELAY: Duration = Duration::from_secs(10);
 const ERROR_LIFETIME: Duration = Duration::from_secs(120);
 const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Damaged segments at the end of the archive that are passed over.
 const TAIL_SEGMENTS_MAX: usize = 16;
 
@@ -185,7 +186,8 @@ impl Archiver {
         }
         // Well before a reader takes the log for quiet, because clocks differ.
         if self.has_signals() && !self.is_secondary() && self.is_last_segment_older_than(QUIET_TIME / 2) {
-            archive.without_retries().signal_resumed(after).await?;
+            // Without it, a reader finds the segment through the next record of the end.
+            let _only_delays = rt::timeout(SIGNAL_TIMEOUT, Box::pin(archive.signal_resumed(after))).await;
         }
         self.metrics().segments.inc();
         let unix_ms = if segment.revision.is_some() { now } else { segment.leader_unix_ms().unwrap_or(0).min(now) };

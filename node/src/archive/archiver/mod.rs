@@ -149,8 +149,10 @@ impl Archiver {
         Ok(Archive::new(&self.inner.deps.store, &timeline))
     }
 
-    fn has_signals(&self) -> bool {
-        self.member().feature_level().is_ok_and(|level| level >= FeatureLevel::ARCHIVE_SIGNALS)
+    /// Not in a directory: there a listing is free, and NFS remembers for up to a minute that a name was missing.
+    pub fn has_signals(&self) -> bool {
+        let has_level = self.member().feature_level().is_ok_and(|level| level >= FeatureLevel::ARCHIVE_SIGNALS);
+        has_level && !self.settings().location.url.starts_with("file:")
     }
 
     /// Whether the cluster follows a primary, whose archive has the same writes.

@@ -35,6 +35,11 @@ impl Archive {
         self.store().as_earlier().is_some()
     }
 
+    /// After a listing of an earlier state: whether the bucket would keep nothing of an object that is deleted.
+    pub fn lacks_versions(&self) -> bool {
+        self.store().as_earlier().is_some_and(EarlierStore::lacks_versions)
+    }
+
     /// Like [`Archive::catalog`]. Of an earlier state it has the log that leads to the target, or without one all of
     /// it, whereas that function has only the log after the newest base.
     pub async fn catalog_for(

@@ -68,7 +68,7 @@ pub(super) fn from_change(error: &object_store::Error) -> StoreError {
         || DENIED_IN_BATCH.iter().any(|sign| text.contains(sign));
     if LOCKS.iter().any(|sign| text.contains(sign)) {
         StoreError::Locked(detail)
-    } else if is_denied || is_denied_file {
+    } else if (is_denied && !text.contains("ExpiredToken")) || is_denied_file {
         StoreError::Denied(detail)
     } else {
         StoreError::Failed(detail)

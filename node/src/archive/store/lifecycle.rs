@@ -11,7 +11,7 @@ const OFFLINE_CLASSES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 pub struct BucketRules {
     /// Of the archive: empty, or ends with a slash.
     pub(super) prefix: String,
-    pub(super) has_versions: bool,
+    pub(super) has_versions: Result<bool, String>,
     pub(super) lifecycle: Lifecycle,
 }
 
@@ -87,19 +87,24 @@ fn offline_class(transitions: &[Transition]) -> Option<&str> {
 }
 
 impl BucketRules {
-    /// The result, and its reasons. Only rules that reach the `timeline` count.
+    /// The result, and its reasons. Only rules that reach the `timeline` or the keyring count.
     pub(super) fn check(&self, timeline: &str) -> (CheckResult, String) {
         let dir = format!("{}{timeline}/", self.prefix);
         let rules = || self.lifecycle.rule.iter().filter_map(|rule| Some((rule.active_prefix()?, rule)));
-        let overlapping = rules().filter(|(prefix, _)| dir.starts_with(prefix) || prefix.starts_with(&dir));
+        let dirs = [dir.clone(), format!("{}keyring/", self.prefix)];
+        let overlaps = |prefix: &str| dirs.iter().any(|dir| dir.starts_with(prefix) || prefix.starts_with(dir));
+        let overlapping = rules().filter(|(prefix, _)| overlaps(prefix));
         let mut problems: Vec<_> = overlapping.filter_map(|(_, rule)| rule.problem()).collect();
         let covering: Vec<&Rule> =
             rules().filter(|(prefix, _)| dir.starts_with(prefix)).map(|(_, rule)| rule).collect();
-        if self.has_versions && covering.iter().all(|rule| rule.noncurrent_version_expiration.is_none()) {
+        if self.has_versions == Ok(true) && covering.iter().all(|rule| rule.noncurrent_version_expiration.is_none()) {
             problems.push((CheckResult::Warning, "no rule removes noncurrent versions".to_owned()));
         }
-        if self.has_versions && !covering.iter().any(|rule| rule.expiration.expired_object_delete_marker) {
+        if self.has_versions == Ok(true) && !covering.iter().any(|rule| rule.expiration.expired_object_delete_marker) {
             problems.push((CheckResult::Warning, "no rule removes delete markers, which slow listings".to_owned()));
+        }
+        if let Err(error) = &self.has_versions {
+            problems.push((CheckResult::Warning, format!("versions not checked: {error}")));
         }
         let Some(result) = problems.iter().map(|(result, _)| *result).max() else {
             return (CheckResult::Passed, String::new());
@@ -134,6 +139,7 @@ mod tests {
             (expiring("<Filter><Prefix></Prefix></Filter>"), Failed),
             (expiring("<Prefix>k</Prefix>"), Failed),
             (expiring("<Filter><And><Prefix>kv/t/files/</Prefix></And></Filter>"), Failed),
+            (expiring("<Prefix>kv/keyring/</Prefix>"), Failed),
             (expiring("<Prefix>kv2/</Prefix>"), Passed),
             (expiring("<Filter><And><Prefix>logs/</Prefix></And></Filter>"), Passed),
             (expiring("<Filter><Tag><Key>a</Key><Value>b</Value></Tag></Filter>"), Passed),
@@ -143,10 +149,10 @@ mod tests {
         ];
         for (xml, expected) in cases {
             let lifecycle = quick_xml::de::from_str(&format!("<Rules>{xml}</Rules>")).unwrap();
-            let rules = BucketRules { prefix: "kv/".to_owned(), has_versions: true, lifecycle };
+            let rules = BucketRules { prefix: "kv/".to_owned(), has_versions: Ok(true), lifecycle };
             assert_eq!(rules.check("t").0, expected, "{xml}");
         }
-        let plain = BucketRules { prefix: String::new(), has_versions: false, lifecycle: Lifecycle::default() };
+        let plain = BucketRules { prefix: String::new(), has_versions: Ok(false), lifecycle: Lifecycle::default() };
         assert_eq!(plain.check("t").0, Passed);
     }
 }

@@ -160,8 +160,9 @@ impl S3Requests {
             Err(StoreError::NotFound) => Lifecycle::default(),
             body => parse(&body?)?,
         };
-        let versioning: Versioning = parse(&self.get_setting("versioning", "s3:GetBucketVersioning").await?)?;
-        let has_versions = versioning.status.is_some_and(|status| !status.is_empty());
+        let versioning = self.get_setting("versioning", "s3:GetBucketVersioning").await;
+        let versioning = versioning.and_then(|body| parse::<Versioning>(&body)).map_err(|error| error.to_string());
+        let has_versions = versioning.map(|it| it.status.is_some_and(|status| !status.is_empty()));
         Ok(BucketRules { prefix: self.prefix.clone(), has_versions, lifecycle })
     }
 }

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! A reader polls with a get, which costs a twelfth of a listing. A signal proves nothing, and a lost one only delays:
-//! readers also list every [`LISTING_INTERVAL_MAX`]. The cluster writes signal 0 at feature level 6, and from then on
-//! relies on the others.
+//! readers also list every [`LISTING_INTERVAL_MAX`]. A cluster with a bucket writes signal 0 at feature level 6, and from
+//! then on relies on the others.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -55,9 +55,9 @@ impl Archive {
         &self,
         put: impl Future<Output = Result<String, ArchiveError>>,
     ) -> Result<(), ArchiveError> {
-        let before = self.signal().await;
+        let _repeated_below = self.signal().await;
         put.await?;
-        self.signal().await.or(before)
+        self.signal().await
     }
 
     /// Call it after the segment that follows `index` is stored.

@@ -168,6 +168,11 @@ impl EarlierStore {
         Ok(objects)
     }
 
+    /// Whether no object that was listed has a version. S3 gives such objects the ID `null`.
+    pub(super) fn lacks_versions(&self) -> bool {
+        self.version_ids.lock().values().all(|id| id == "null")
+    }
+
     fn version_id(&self, key: &str) -> Option<String> {
         self.version_ids.lock().get(key).cloned()
     }
