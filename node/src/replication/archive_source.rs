@@ -255,8 +255,8 @@ impl Source for ArchiveSource<'_> {
             let (progress, known) = (row.progress(), tail.end());
             tail.find_end(row.index(), progress.map_or(0, |progress| progress.complete_unix_ms)).await?;
             let is_new = (tail.end().index, tail.end().unix_ms) != (known.index, known.unix_ms);
-            // Early, because the record was stored up to one check ago.
-            self.end_due_at = (self.is_paced && is_new).then(|| rt::now() + tail.end_interval() - CHECK_INTERVAL);
+            let age = Duration::from_millis(rt::wall_unix_ms().saturating_sub(tail.end().unix_ms));
+            self.end_due_at = (self.is_paced && is_new).then(|| rt::now() + tail.end_interval().saturating_sub(age));
         }
         if is_check_due {
             self.checked_at = Some(rt::now());

@@ -63,6 +63,7 @@ struct SentReport {
     epoch: u64,
     revision: i64,
     problem: String,
+    is_behind: bool,
 }
 
 fn cluster_of(secondary: &Secondary) -> ReplicatedCluster {
@@ -226,13 +227,15 @@ impl Replicator {
             epoch: status.epoch,
             revision: self.member().revision()?.0,
             problem: status.problem.clone(),
+            is_behind: status.lag_ms.saturating_sub(status.delay_ms) > LAG_MS_MAX,
         };
         last.take_if(|last| last.epoch != sent.epoch);
         let is_late = Duration::from_millis(status.lag_ms.saturating_sub(status.delay_ms)) > LATE_INTERVAL;
         let is_known = last.as_ref().is_some_and(|last| {
             let interval = if is_late && last.revision == sent.revision { LATE_INTERVAL } else { REPORT_INTERVAL };
+            let is_unchanged = last.problem == sent.problem && last.is_behind == sent.is_behind;
             // To the nearest round of the loop.
-            last.problem == sent.problem && rt::elapsed_since(last.at) + INTERVAL / 2 < interval
+            is_unchanged && rt::elapsed_since(last.at) + INTERVAL / 2 < interval
         });
         if !status.is_following() || is_known {
             return Ok(());

@@ -57,10 +57,11 @@ impl Replicator {
     /// For `holdfastctl status`. The texts are equal on all members, so that each is shown once.
     pub fn problems(&self) -> Vec<Problem> {
         let now = self.member().peers().wall_clocks().cluster_unix_ms();
-        let mut problems = problems_of(&self.member().replication(), now);
-        if problems.is_empty() {
-            problems.extend(self.reporting_problem());
-        }
+        let row = self.member().replication();
+        // A secondary that cannot read the archive has that problem already.
+        let is_reading = row.progress().is_some_and(|progress| progress.problem.is_empty());
+        let mut problems = Vec::from_iter(self.reporting_problem().filter(|_| is_reading));
+        problems.extend(problems_of(&row, now));
         problems.extend(self.reading_problem());
         problems.extend(self.secondaries().iter().filter_map(super::secondaries::problem_of));
         problems

@@ -24,6 +24,8 @@ impl Primary {
         if let Some(by) = archive.find_replacement().await? {
             return Err(FirstStateError::NotFollowable(format!("the cluster was replaced by {by}; follow that one")));
         }
+        // An idle primary then records the end of its log, so the secondary does not begin with a minute of lag.
+        let _repeated_with_the_first_report = archive.without_retries().signal().await;
         let catalog = archive.catalog().await?;
         let Some(oldest) = catalog.bases.first() else {
             let advice = "the archive has no base yet; wait for it, or run `holdfastctl backup now` on the primary";

@@ -17,8 +17,8 @@ use crate::output::go;
 use crate::output::replication::seconds;
 use crate::session::Session;
 
-/// An idle primary writes to its archive every 5 s.
-const ALIVE_WITHIN_MS: u64 = 15_000;
+/// An idle primary writes to its archive at least every minute.
+const ALIVE_WITHIN_MS: u64 = 75_000;
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The cluster accepts writes meanwhile, and keeps trying afterwards.
 const MARK_TIMEOUT: Duration = Duration::from_secs(2);
