@@ -127,6 +127,8 @@ impl Applier {
     /// Applies and removes the first entries, in one engine write. The caller holds `state_lock`. After an error, none
     /// of them is applied.
     fn apply_first(&self, waiting: &mut Vec<CommittedEntry>) -> io::Result<()> {
+        let follows = |before: LogId, next: LogId| next.index == before.index + 1 && next.term >= before.term;
+        assert!(waiting.is_sorted_by(|before, next| follows(before.log_id, next.log_id)), "no entry is skipped");
         let started = rt::now();
         let engine = self.store.engine();
         let view = engine.view();
@@ -193,6 +195,9 @@ impl Applier {
         }
         self.hub.publish(&effects.events);
         if let Some(row) = &effects.replication {
+            // Not in a release, because every member would stop at the same entry.
+            let position = |row: &log::Replication| (row.epoch_number(), row.index());
+            debug_assert!(position(row) >= position(&self.role.get()), "no entry of a primary is executed twice");
             self.update_role(row.clone());
         }
         // A jump is a revision without events.
@@ -255,6 +260,7 @@ impl Applier {
     }
 
     fn publish_applied(&self, last: LogId) {
+        assert!(last.index >= self.applied.borrow_watched().index, "a client never sees the state go back");
         // Fails if there is no receiver yet.
         let _no_listener = self.applied.send(last);
     }

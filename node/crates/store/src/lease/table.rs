@@ -238,8 +238,11 @@ impl LeaseTable {
         let due = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= now).take(EXAMINED_LEASES_MAX);
         let taken: Vec<_> = due.filter(|(_, id)| fits(*id)).take(max).copied().collect();
         for &(deadline, id) in &taken {
+            assert!(self.is_promoted, "only the leader has deadlines");
             self.deadlines.remove(&(deadline, id));
             let state = &mut self.leases.get_mut(&id).expect("what is due exists").state;
+            let is_current = [LeaseState::Active(deadline), LeaseState::RevokeUnknown(deadline)].contains(state);
+            assert!(is_current, "a deadline from before a renewal would expire the lease early");
             *state = LeaseState::Revoking { deadline, is_retry: matches!(state, LeaseState::RevokeUnknown(_)) };
         }
         taken.into_iter().map(|(_, id)| id).collect()

@@ -121,7 +121,8 @@ impl Wal {
         slots.clear();
         let mut records = Vec::with_capacity(batch.len());
         let mut term_run = self.last_term_run();
-        for entry in batch {
+        for (index, entry) in (active.base..).zip(batch) {
+            assert_eq!(entry.log_id.index, index, "an entry goes into the slot of its index");
             let head = FrameHead {
                 log_id: entry.log_id,
                 kind: entry.kind,
@@ -157,7 +158,8 @@ impl Wal {
 
         let mut shared = self.shared.write();
         let shared = &mut *shared;
-        for entry in shared.pending.drain(..batch.len()) {
+        for (entry, synced) in shared.pending.drain(..batch.len()).zip(batch) {
+            assert_eq!(entry.log_id, synced.log_id, "only an entry that was synced stops being pending");
             shared.pending_bytes -= entry.payload.len();
             shared.cache.push(entry);
         }
