@@ -19,7 +19,7 @@
 #   PGO=0                `dist`: a slower server, without profile-guided optimization and its second build
 #   BIN=                 `image`, `helm-test`, `etcd-suites`: take the programs from this folder, and build none
 #   IMAGE=holdfast:0.1.0 `image`: its name
-#   STEPS=               `helm-test`: only these steps of deploy/helm/test/run.sh, separated by spaces
+#   STEPS=               `helm-test`: only these steps of jepsen-style-tests/compat/helm/run.sh, separated by spaces
 #   JOBS=2               `etcd-suites`: tests at the same time; TEST='common/.*' selects some, RESUME=1 continues a run
 #   KEEP=1               `demo`: keep the data folder and the logs; `helm-test`: keep the cluster for the next run
 
@@ -50,6 +50,9 @@ SEED ?= 1
 ledger := jepsen-style-tests/ledger
 record = $(if $(RECORD),$(ledger)/record.sh $@ "$(strip $(1))") env
 
+shell_scripts := .cargo/cxx .ci/deps .ci/run .ci/test deploy/debian/* deploy/*.sh deploy/*/*.sh docs/demos/*.sh
+shell_scripts += .ci/release/*.sh jepsen-style-tests/*/*.sh jepsen-style-tests/compat/*/*.sh
+
 help: ## list all commands
 	@grep -E '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /  make \1\t/' | expand -t 22
 	@sed -n 's/^#   /    /p' Makefile
@@ -62,20 +65,20 @@ test-deps:
 
 demo: deps ## start three nodes in three zones, kill the leader, check that no write is lost
 	cargo build --profile $(PROFILE) $(programs)
-	@BIN=$(bins) KEEP=$(KEEP) deploy/demo.sh
+	@BIN=$(bins) KEEP=$(KEEP) docs/demos/failover.sh
 
 demo-restore: deps ## delete a prefix by mistake and bring it back; then lose the cluster and restore it
 	cargo build --profile $(PROFILE) $(programs)
-	@BIN=$(bins) KEEP=$(KEEP) deploy/demo-restore.sh
+	@BIN=$(bins) KEEP=$(KEEP) docs/demos/restore.sh
 
 demo-region: deps ## switch to a second region and back; then lose a region, and list the writes that were lost
 	cargo build --profile $(PROFILE) $(programs)
-	@BIN=$(bins) KEEP=$(KEEP) deploy/demo-region.sh
+	@BIN=$(bins) KEEP=$(KEEP) docs/demos/region.sh
 
 demo-migrate: ## move a running etcd to Holdfast, with a writer, a watcher and a lock
 	@.ci/deps --etcd
 	cargo build --profile $(PROFILE) $(programs)
-	@BIN=$(bins) KEEP=$(KEEP) deploy/demo-migrate.sh
+	@BIN=$(bins) KEEP=$(KEEP) docs/demos/migrate.sh
 
 test: test-deps ## the tests to run before a commit; TEST=name runs only matching ones, also long ones
 	@.ci/test short $(TEST)
@@ -86,7 +89,7 @@ test-long: test-deps ## all other tests: processes under faults, scenarios and m
 check: ## formatting, lints, tidy rules, links in comments, licenses
 	@.ci/deps --check
 	cargo fmt --all --check
-	shellcheck deploy/*.sh deploy/*/*.sh deploy/helm/test/*.sh deploy/debian/* $(ledger)/*.sh .ci/* .cargo/cxx
+	shellcheck $(shell_scripts)
 	@# A chart can read only its own files, and Helm warns of a link at each command.
 	@for file in deploy/prometheus/alerts.yaml deploy/grafana/*.json; do \
 	    cmp $$file deploy/helm/holdfast/files/$${file##*/} || { echo "run: make fix"; exit 1; }; done
@@ -156,43 +159,43 @@ soak: deps ## run load, faults and maintenance for MINUTES=120, and check that m
 
 archive: deps ## test and measure the archive, on a directory and on SeaweedFS (S3) if `weed` is installed
 	cargo build --release --workspace --bins
-	deploy/compat/archive.sh
+	jepsen-style-tests/compat/archive.sh
 
 regions: deps ## switch between two clusters under load, ROUNDS=50 times; needs Go, HAProxy and SeaweedFS
 	cargo build --profile $(PROFILE) $(programs)
-	BIN=$(bins) ROUNDS=$(ROUNDS) TEST=$(TEST) deploy/compat/regions.sh
+	BIN=$(bins) ROUNDS=$(ROUNDS) TEST=$(TEST) jepsen-style-tests/compat/regions.sh
 
 migrations: test-deps ## move from etcd 3.4 to 3.7 under load and kills, ROUNDS=30 times; TEST=measure times it; needs Go
 	cargo build --profile $(PROFILE) $(programs)
-	BIN=$(bins) deploy/compat/migrations.sh
+	BIN=$(bins) jepsen-style-tests/compat/migrations.sh
 
 robustness: deps ## run etcd's robustness traffic and validator under faults, ROUNDS=5 times in each scenario; needs Go
 	cargo build --profile $(PROFILE) $(programs)
-	BIN=$(bins) deploy/compat/robustness.sh
+	BIN=$(bins) jepsen-style-tests/compat/robustness.sh
 
 peers: ## build the newest etcd into target/peers, for comparisons; skipped without Go
-	@deploy/compat/peers.sh
+	@jepsen-style-tests/compat/peers.sh
 
 clientv3: deps peers ## test with etcd's Go client, on the newest etcd and on Holdfast; skipped without Go
 	cargo build --workspace --bins
-	@HOLDFAST_BIN=$(bins)/holdfast deploy/compat/run.sh clientv3
+	@HOLDFAST_BIN=$(bins)/holdfast jepsen-style-tests/compat/run.sh clientv3
 
 etcd-suites: deps ## run etcd's own end-to-end tests on Holdfast, and compare with the expected failures; needs Go
 	$(if $(BIN),,cargo build --profile $(PROFILE) $(programs))
-	BIN=$(or $(BIN),$(bins)) deploy/compat/etcd-suites.py
+	BIN=$(or $(BIN),$(bins)) jepsen-style-tests/compat/etcd-suites.py
 
 examples: deps ## run the examples in Rust, Go, Python and TypeScript
 	cargo build --workspace --bins --examples
-	@BIN=$(bins) deploy/compat/examples.sh
+	@BIN=$(bins) jepsen-style-tests/compat/examples.sh
 
 pgo: deps ## build a faster server with profile-guided optimization, into target/pgo
-	deploy/pgo.sh
+	.ci/release/pgo.sh
 
 dist: deps ## build static binaries, a tarball and a Debian package into target/dist
-	deploy/dist.sh
+	.ci/release/dist.sh
 
 release: deps ## build all files of a release into target/artifacts; it names the programs that it needs
-	deploy/release.sh
+	.ci/release/release.sh
 
 fixture: test-deps ## save a data directory and archives of this version, which later versions must open
 	@! git rev-parse --quiet --verify "refs/tags/v$$(cargo pkgid -p holdfast-node | sed 's/.*@//')" >/dev/null || \
@@ -211,23 +214,23 @@ upgrade-test: test-deps ## upgrade from the build of BASELINE under load, go bac
 	    cargo test --workspace --test process earlier_build -- --ignored --nocapture
 
 install-test: ## follow docs/start/install.md with the package of `dist`, on three containers; needs root
-	deploy/compat/install.sh
+	jepsen-style-tests/compat/install.sh
 
 image: $(if $(BIN),,dist) ## build the container image from the binaries of `dist`; needs docker, podman or buildah
 	deploy/docker/build.sh
 
 helm-test: deps ## run the Helm chart on a Kubernetes cluster on this machine, through failures; needs root
 	$(if $(BIN),,cargo build --profile $(PROFILE) $(programs))
-	BIN=$(or $(BIN),$(bins)) deploy/helm/test/run.sh $(STEPS)
+	BIN=$(or $(BIN),$(bins)) jepsen-style-tests/compat/helm/run.sh $(STEPS)
 
 docs: examples ## run the commands and the programs of README.md and docs/ against a cluster
-	BIN=$(bins) deploy/compat/docs.py
+	BIN=$(bins) jepsen-style-tests/compat/docs.py
 
 reference: test-deps ## rewrite the pages of docs/reference that are generated from the code
 	@UPDATE_GOLDEN=1 .ci/test short reference_page
 
 site: ## build the documents into target/site, and check their links; needs mdBook
-	@deploy/site.py
+	@.ci/site.py
 
 # The result is committed, so that a build of the server needs no Node.js.
 console: ## build the console from node/console/src; needs Node.js
@@ -267,4 +270,4 @@ bench: deps peers ## benchmark this build, and etcd if installed, into jepsen-st
 kubernetes: deps peers ## run Kubernetes' storage tests, and API servers while members fail; skipped without Go
 	cargo build --profile $(PROFILE) --workspace --bins
 	HOLDFAST_BIN=$(bins)/holdfast OBJECTS=$(or $(OBJECTS),50000) PODS=$(or $(PODS),900) \
-	    deploy/compat/kubernetes.sh
+	    jepsen-style-tests/compat/kubernetes.sh

@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn reported_version_matches_the_tested_etcd() {
-        let go_mod = include_str!("../../../deploy/compat/go/etcd/go.mod");
+        let go_mod = include_str!("../../../jepsen-style-tests/compat/go/etcd/go.mod");
         assert!(go_mod.contains(&format!("\tgo.etcd.io/etcd/client/v3 v{ETCD_VERSION}\n")), "{ETCD_VERSION}");
         let release = ETCD_VERSION.rsplit_once('.').map(|(release, _)| release);
         assert_eq!(release, ETCD_CLUSTER_VERSION.strip_suffix(".0"));

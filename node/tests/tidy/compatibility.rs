@@ -24,7 +24,7 @@ const COMPARING_RUST_TESTS: [&str; 4] = [
     "access_table_holds_for_certificates",
 ];
 /// A Go test runs beside etcd 3.7 if that etcd's answers are recorded here, as `<test>.txt`.
-const GO_ANSWERS: &str = "deploy/compat/go/etcd/clientv3/testdata/";
+const GO_ANSWERS: &str = "jepsen-style-tests/compat/go/etcd/clientv3/testdata/";
 
 pub fn check(root: &Path, sources: &[Source]) -> Vec<Finding> {
     let page = std::fs::read_to_string(root.join(PAGE)).expect("the page is there");

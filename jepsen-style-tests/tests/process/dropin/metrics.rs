@@ -76,8 +76,9 @@ fn deployed_text(file: &str) -> String {
 
 #[test]
 fn alerts_fire_when_they_should() {
-    let cases = ["prometheus/alerts-each-test.yaml", "prometheus/alerts-test.yaml"];
-    let each = deployed_text(cases[0]);
+    let cases = ["alerts-each-test.yaml", "alerts-test.yaml"];
+    let cases = cases.map(|file| format!("{}/alerts/{file}", env!("CARGO_MANIFEST_DIR")));
+    let each = std::fs::read_to_string(&cases[0]).expect("the cases of the alerts");
     for alert in deployed_text("prometheus/alerts.yaml").split("- alert: ").skip(1) {
         let name = alert.lines().next().unwrap_or_default();
         let has_severity = ["severity: page", "severity: ticket"].iter().any(|label| alert.contains(label));
@@ -87,7 +88,7 @@ fn alerts_fire_when_they_should() {
     }
     let Some(promtool) = find_or_skip(Program::Promtool) else { return };
     for file in cases {
-        let ran = run(&promtool, &words(&["test", "rules", &deployed(file)]), "", Duration::from_secs(300));
+        let ran = run(&promtool, &words(&["test", "rules", &file]), "", Duration::from_secs(300));
         assert_eq!(ran.code, Some(0), "{}", ran.combined_output());
     }
 }

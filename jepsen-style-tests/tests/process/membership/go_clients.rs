@@ -1,5 +1,5 @@
 //! A member that cannot serve rejects calls so that etcd's Go client repeats them at its next endpoint.
-//! `deploy/compat/go/etcd/clientv3` has the same cases with the real client.
+//! `jepsen-style-tests/compat/go/etcd/clientv3` has the same cases with the real client.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! etcd's Go client (`deploy/compat/go/etcd/regions`), and HAProxy with the configuration of `deploy/haproxy`.
+//! etcd's Go client (`compat/go/etcd/regions`), and HAProxy with the configuration of `deploy/haproxy`.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::{TcpListener, TcpStream};

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Moves a running etcd to three nodes, while etcdctl writes, watches and holds a lock. Then checks that nothing is lost.
-# demo-cluster.sh has the variables.
+# cluster.sh has the variables.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 PATH=$PATH:$PWD/target/tools
 for program in etcd etcdctl; do
     command -v "$program" >/dev/null || { echo "$program is missing: install it, or run 'make demo-migrate'." >&2; exit 1; }
 done
-# shellcheck source=deploy/demo-cluster.sh
-. deploy/demo-cluster.sh
+# shellcheck source=docs/demos/cluster.sh
+. docs/demos/cluster.sh
 
 find_ports 8
 etcd=http://127.0.0.1:${ports[6]}

@@ -3,8 +3,8 @@
 # the newest (`make peers`) where Go is installed. Packages are installed in a separate folder; suites that cannot be
 # installed are skipped.
 #
-#   deploy/compat/run.sh                   all suites
-#   deploy/compat/run.sh etcd3 aetcd       some: clientv3 etcd-client etcd3 aetcd etcd3gw tooz etcdctl etcdctl-newest
+#   run.sh                                 all suites
+#   run.sh etcd3 aetcd                     some: clientv3 etcd-client etcd3 aetcd etcd3gw tooz etcdctl etcdctl-newest
 #
 #   HOLDFAST_BIN=target/debug/holdfast     the server
 #   COMPAT_DIR=target/compat               folder for packages, sources and logs; kept for the next run

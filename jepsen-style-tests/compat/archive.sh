@@ -18,8 +18,8 @@ if ! command -v "$weed" >/dev/null; then
     echo "skipped: SeaweedFS is not installed (conda-forge has the package seaweedfs)"
     exit 0
 fi
-# shellcheck source=deploy/compat/seaweedfs.sh
-. deploy/compat/seaweedfs.sh
+# shellcheck source=jepsen-style-tests/compat/seaweedfs.sh
+. jepsen-style-tests/compat/seaweedfs.sh
 
 echo "== S3"
 tests conditional_put

@@ -17,8 +17,8 @@ need "${WEED:-weed}" "conda-forge has the package seaweedfs"
 bin=$(realpath "${BIN:-target/debug}")
 export HOLDFAST_BIN=$bin/holdfast HOLDFASTCTL_BIN=$bin/holdfastctl HOLDFAST_SWITCH_ROUNDS=${ROUNDS:-50}
 export HOLDFAST_GO_CLIENT_BIN=$PWD/target/peers/regions
-go build -C deploy/compat/go/etcd -o "$HOLDFAST_GO_CLIENT_BIN" ./regions
+go build -C jepsen-style-tests/compat/go/etcd -o "$HOLDFAST_GO_CLIENT_BIN" ./regions
 
-# shellcheck source=deploy/compat/seaweedfs.sh
-. deploy/compat/seaweedfs.sh
+# shellcheck source=jepsen-style-tests/compat/seaweedfs.sh
+. jepsen-style-tests/compat/seaweedfs.sh
 cargo test --workspace --test process -- --nocapture --test-threads=1 --ignored "regions::rounds::${TEST:-}"

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares builds of the server on a machine whose speed drifts.
 
-    deploy/compat/compare.py OLD NEW... -- --workload put --clients 256 --value-bytes 256 --seconds 20
+    jepsen-style-tests/compat/compare.py OLD NEW... -- --workload put --clients 256 --value-bytes 256 --seconds 20
 
 Runs one benchmark for each build. They take turns of 100 ms, while the others are stopped, so that all see the same
 machine. Rates and CPU times are comparable; latencies and memory are not. Members keep their freed pages, as under

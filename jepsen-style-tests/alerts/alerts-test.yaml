@@ -1,5 +1,5 @@
-# promtool test rules deploy/prometheus/alerts-test.yaml
-rule_files: [alerts.yaml]
+# promtool test rules jepsen-style-tests/alerts/alerts-test.yaml
+rule_files: [../../deploy/prometheus/alerts.yaml]
 evaluation_interval: 15s
 
 tests:

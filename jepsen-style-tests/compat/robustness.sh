@@ -17,10 +17,11 @@ command -v go >/dev/null || { echo "go is not installed: see https://go.dev/dl" 
 # Variables for other clusters must not apply here.
 unset "${!ETCD@}" "${!HOLDFAST@}"
 dir=$PWD/target/robustness
-go build -C deploy/compat/go/etcd -o "$dir/robustness" ./robustness
+go build -C jepsen-style-tests/compat/go/etcd -o "$dir/robustness" ./robustness
 read -ra scenarios <<<"${TEST:-tampered rollback faults switchover cutover}"
 # Not with peers.sh, which would only report a failed build.
-[[ " ${scenarios[*]} " != *" cutover "* ]] || go build -C deploy/compat/go/etcd -o "$dir/etcd" go.etcd.io/etcd/server/v3
+[[ " ${scenarios[*]} " != *" cutover "* ]] ||
+    go build -C jepsen-style-tests/compat/go/etcd -o "$dir/etcd" go.etcd.io/etcd/server/v3
 
 passed=0 failed=0 undecided=0
 # run <scenario> <round>: a round that the validator cannot decide is replaced by a new one, twice at most. Keeps the

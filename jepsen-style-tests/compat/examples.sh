@@ -9,8 +9,8 @@ cd "$(dirname "$0")/../.."
 
 packages=${COMPAT_DIR:-target/compat}/examples
 mkdir -p "$packages"
-# shellcheck source=deploy/demo-cluster.sh
-source deploy/demo-cluster.sh
+# shellcheck source=docs/demos/cluster.sh
+source docs/demos/cluster.sh
 
 run() { # <command>...
     timeout 120 "$@" "127.0.0.1:${ports[0]}" 2>&1 | tee "$folder/output" | indent || fail "$*"

@@ -9,7 +9,7 @@
 #   PGO_CLANG      clang++ of the same major version, for RocksDB; default: clang++-<version> or clang++.
 #                  Without one, only the Rust code is optimized.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 host=$(rustc --print host-tuple)
 profdata=${LLVM_PROFDATA:-$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata}
@@ -56,7 +56,7 @@ train() { # <folder for the counters> <arguments of the benchmark>
 if [ -z "${PGO_PROFILE:-}" ]; then
     [ -n "${BENCH_BIN:-}" ] || cargo build --release --locked --workspace --bin bench
     [ -x "$bench" ] || { echo "$bench is not a program; check BENCH_BIN" >&2; exit 1; }
-    cc -std=gnu23 -c -fPIE -o "$out/writer.o" deploy/pgo-writer.c
+    cc -std=gnu23 -c -fPIE -o "$out/writer.o" .ci/release/pgo-writer.c
     build "$work/instrumented" "profile-generate=$out/at-exit" "-Clink-arg=$out/writer.o"
     train small --rounds 1 --no-ceiling --seconds 2 --clients 1,200 --value-bytes 300
     train small --rounds 1 --no-ceiling --seconds 2 --clients 200 --value-bytes 3000 --workload put,get --keys 2000

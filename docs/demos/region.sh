@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Runs a primary and a secondary, and switches there and back. Then loses the primary's region, promotes the secondary
-# by force, and lists the writes that this has lost. demo-cluster.sh has the variables.
+# by force, and lists the writes that this has lost. cluster.sh has the variables.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 names=(east-1 east-2 east-3 west-1 west-2 west-3)
-# shellcheck source=deploy/demo-cluster.sh
-. deploy/demo-cluster.sh
+# shellcheck source=docs/demos/cluster.sh
+. docs/demos/cluster.sh
 
 find_ports 12
 declare -rA first=([east]=0 [west]=3)

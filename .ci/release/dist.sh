@@ -2,7 +2,7 @@
 # Builds static binaries, and packs them with manual pages and completions: a tarball and a Debian package in
 # target/dist. Needs cargo-deb. pgo.sh builds the server, unless PGO=0.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 readonly dist=target/dist files=target/dist/files
 cargo deb --version >/dev/null 2>&1 || { echo "run: cargo install --locked cargo-deb" >&2; exit 1; }
@@ -14,7 +14,7 @@ rm -rf target/static
 install -D -m 644 "$(cc -print-file-name=libstdc++.a)" target/static/libstdc++.a
 # mimalloc defines `new` and `delete`. If the linker met those of the library first, it would fail at the duplicates.
 ar t target/static/libstdc++.a | grep -E '^(new|del)_op' | xargs ar d target/static/libstdc++.a
-cc -std=gnu23 -c -fPIE -o target/static/lookup.o deploy/static-lookup.c
+cc -std=gnu23 -c -fPIE -o target/static/lookup.o .ci/release/static-lookup.c
 
 # Only the last crate gets these flags, so that the libraries of other builds are reused.
 static=(-C target-feature=+crt-static -L native=target/static -C link-arg=target/static/lookup.o)
@@ -65,14 +65,16 @@ notices >"$files/THIRD-PARTY-NOTICES"
 if [ "${PGO:-1}" = 0 ]; then
     build holdfast-node holdfast
 else
-    deploy/pgo.sh "${static[@]}"
+    .ci/release/pgo.sh "${static[@]}"
     add target/pgo holdfast
 fi
 build holdfast-ctl holdfastctl
 
 rm -f "$dist"/*.{deb,tar.gz} "$dist/SHA256SUMS"
-cargo deb --quiet --package holdfast-node --no-build --no-strip --output "$dist/"
 cp -r README.md CHANGELOG.md SECURITY.md LICENSE docs "$files"
+# The demos run only in a checkout.
+rm -r "$files/docs/demos"
+cargo deb --quiet --package holdfast-node --no-build --no-strip --output "$dist/"
 cp deploy/{systemd/holdfast.service,config/holdfast.yaml} "$files"
 name=holdfast-$(cargo pkgid --package holdfast-node | sed 's/.*@//')-linux-$(uname -m)
 tar --create --gzip --owner=0 --group=0 --file "$dist/$name.tar.gz" --directory "$dist" --transform "s/^files/$name/" files

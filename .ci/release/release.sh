@@ -4,7 +4,7 @@
 #   TAG=v0.1.0   fail unless this is the version, and the changelog has its date
 #   PGO=0        as for dist.sh
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 fail() { echo "no release: $*" >&2; exit 1; }
 
@@ -42,7 +42,7 @@ mkdir -p "$out"
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 export SOURCE_DATE_EPOCH
 
-deploy/site.py
+.ci/site.py
 tar --create --gzip --owner=0 --group=0 --file "$out/holdfast-$version-site.tar.gz" --directory target site
 # From the commit, because Helm would also pack files that git ignores.
 git archive --prefix chart/ HEAD:deploy/helm/holdfast | tar --extract --directory "$out"
@@ -101,7 +101,7 @@ done
 git clean --quiet --force '*/release-bom.json'
 (cd node/console && npm sbom --sbom-format cyclonedx --package-lock-only --omit dev) >"$out/console-$version.cdx.json"
 
-deploy/dist.sh
+.ci/release/dist.sh
 cp target/dist/*.{deb,tar.gz} "$out"
 ARCHIVE=$out/holdfast-$version-image-$(uname -m).tar deploy/docker/build.sh
 

@@ -9,7 +9,7 @@ set -euo pipefail
 # Variables for other clusters must not apply here (README.md sets ETCDCTL_ENDPOINTS).
 unset "${!ETCD@}" "${!HOLDFAST@}"
 here=$(cd "$(dirname "$0")" && pwd)
-cd "$here/../.."
+cd "$here/../../.."
 
 bin=$(realpath "${BIN:-target/debug}")
 # Timeout for each step, in seconds.

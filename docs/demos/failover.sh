@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Starts three nodes in three zones on this machine, kills the leader, and checks that no write is lost.
-# demo-cluster.sh has the variables.
+# cluster.sh has the variables.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-# shellcheck source=deploy/demo-cluster.sh
-. deploy/demo-cluster.sh
+cd "$(dirname "$0")/../.."
+# shellcheck source=docs/demos/cluster.sh
+. docs/demos/cluster.sh
 
 readonly keys_before=30 keys_after=30
 

@@ -7,8 +7,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-# shellcheck source=deploy/demo-cluster.sh
-source deploy/demo-cluster.sh
+# shellcheck source=docs/demos/cluster.sh
+source docs/demos/cluster.sh
 serve_flags=(--allow-gameday)
 find_ports 10
 for i in 0 1 2; do start_node "$i"; done

@@ -6,12 +6,12 @@
 #   BIN=target/debug   the folder of the programs
 #   KEEP=1             leave the cluster running until the next run; its kubectl and helm are in target/helm-test/bin
 #
-# Needs what kube-up.sh and ../../docker/build.sh need, and Go, helm, promtool, etcd, curl, and weed (SeaweedFS).
+# Needs what kube-up.sh and deploy/docker/build.sh need, and Go, helm, promtool, etcd, curl, and weed (SeaweedFS).
 set -euo pipefail
 shopt -s inherit_errexit
 cd "$(dirname "$0")/../../.."
 
-readonly here=deploy/helm/test chart=deploy/helm/holdfast
+readonly here=jepsen-style-tests/compat/helm chart=deploy/helm/holdfast
 readonly all_steps=(render placement secure template region migrate
     install drill leader volume upgrade scale drain zone pods snapshot quorum restore)
 export BIN=${BIN:-target/debug} KUBE_DIR=$PWD/target/helm-test PATH=$PATH:$PWD/target/tools
@@ -104,7 +104,7 @@ start_cluster() {
     PATH=$KUBE_DIR/bin:$PATH
     IMAGE=docker.io/library/holdfast:test ARCHIVE=$KUBE_DIR/image.tar deploy/docker/build.sh
     kube-load "$KUBE_DIR/image.tar"
-    (cd deploy/compat/go/etcd && CGO_ENABLED=0 go build -o "$KUBE_DIR/writer" ./writer)
+    (cd jepsen-style-tests/compat/go/etcd && CGO_ENABLED=0 go build -o "$KUBE_DIR/writer" ./writer)
     kube-image writer:local "$KUBE_DIR/writer"
     kubectl label namespace default pod-security.kubernetes.io/enforce=restricted
     start_s3
@@ -125,7 +125,7 @@ finish() {
     [ -n "${KEEP:-}" ] || [ ! -e "$KUBE_DIR" ] || "$here/kube-down.sh"
 }
 
-# shellcheck source=deploy/helm/test/steps.sh
+# shellcheck source=jepsen-style-tests/compat/helm/steps.sh
 . "$here/steps.sh"
 [ $# -gt 0 ] || set -- "${all_steps[@]}"
 for step; do [[ " ${all_steps[*]} " = *" $step "* ]] || fail "unknown step $step; there are: ${all_steps[*]}"; done

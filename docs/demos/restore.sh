@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Deletes a prefix by mistake and brings it back. Then loses the whole cluster, and restores it from its archive.
-# demo-cluster.sh has the variables.
+# cluster.sh has the variables.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-# shellcheck source=deploy/demo-cluster.sh
-. deploy/demo-cluster.sh
+cd "$(dirname "$0")/../.."
+# shellcheck source=docs/demos/cluster.sh
+. docs/demos/cluster.sh
 
 find_ports 6
 everyone=$(urls_without none)

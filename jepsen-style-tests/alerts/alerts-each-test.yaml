@@ -1,6 +1,6 @@
 # One case for each alert, and for a healthy cluster: exactly these alerts fire. alerts-test.yaml has sequences.
-# promtool test rules deploy/prometheus/alerts-each-test.yaml
-rule_files: [alerts.yaml]
+# promtool test rules jepsen-style-tests/alerts/alerts-each-test.yaml
+rule_files: [../../deploy/prometheus/alerts.yaml]
 evaluation_interval: 1m
 
 tests:
