@@ -11,6 +11,10 @@
 //!
 //! Every wait ends before the request's deadline. A write that may have been executed is repeated only with its key
 //! from `idempotency`.
+//!
+//! The loop uses no retry library, because those decide by the last error. Here all attempts count: if one may have
+//! been executed, a later rejection is still an unknown outcome. A write gets a key only after a member has reported
+//! that it supports keys, because etcd would ignore the key and execute a repeated write twice.
 
 mod attempts;
 pub(crate) mod budget;

@@ -13,6 +13,12 @@
 //!
 //! Two files are only for operators. They are not synced, and the outbox works without them: an empty `OUTBOX`, which
 //! marks the directory, and `<id>.error` with the reason why the last attempt failed.
+//!
+//! Files are used as in a mail queue. redb would lock its file against other processes, SQLite would add a C library to
+//! every application, and both need free space to delete a row. Idempotency keys are random, because a counter would
+//! repeat after a restore of the directory. A write costs four syncs, and a file that is deleted by hand goes
+//! unnoticed. Two copies of one directory must not be used at the same time, because their writes would be executed out
+//! of order.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write as _};

@@ -98,8 +98,8 @@ use call::ApiContext;
 /// Requests are decoded before their caller is known, and a million empty URLs would take most of a second.
 const MEMBER_REQUEST_BYTES_MAX: usize = 64 * 1024;
 
-/// The newest etcd release that the tests compare with. Clients parse it and reject old ones, so it has no suffix
-/// (docs/decisions/0017-reported-version.md).
+/// The newest etcd release that the tests compare with. Clients parse it and reject old ones, so it has no suffix.
+/// To adopt a newer etcd, change it here and in the `go.mod` of those tests, and run `make clientv3 differential`.
 pub const ETCD_VERSION: &str = "3.7.5";
 pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
 pub const HOLDFAST_VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -16,7 +16,7 @@
 //! - A restore that continues in the same store marks the timelines that it replaces (`epochs/lineage.rs`).
 //! - Only `archiver/` needs a running member. It decides who uploads what, and when.
 //!
-//! See decisions/0022, and docs/internals/formats.md for the objects.
+//! See docs/internals/formats.md for the objects.
 
 mod archiver;
 mod base;

@@ -127,7 +127,7 @@ impl Methods {
         Self { by_path: by_path.collect() }
     }
 
-    /// Old scripts use `/v3beta/`, from before etcd 3.4.
+    /// Old scripts use `/v3beta/`, from before etcd 3.4. So does Apache APISIX, for versions that it does not know.
     pub fn find(&self, path: &str) -> Option<&Method> {
         match path.strip_prefix("/v3beta/") {
             Some(rest) => self.by_path.get(format!("/v3/{rest}").as_str()),

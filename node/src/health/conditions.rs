@@ -2,6 +2,9 @@
 //!
 //! Each condition is read from its source when it is needed, so it is never outdated. A watch channel for each
 //! condition wakes the tasks that wait for it, and no others: every open stream waits for one.
+//!
+//! A stored set of conditions would lag behind, so a member could serve a request after it has found damage. Requests
+//! call `Health::has`, so each of its arms must be cheap.
 
 use std::sync::atomic::Ordering;
 

@@ -6,6 +6,9 @@
 //! ```
 //!
 //! The journal is not replicated through Raft, because it matters most when there is no quorum. Recording never blocks.
+//!
+//! Events have random ids, so journals can be merged in any order. The order of events is only as good as the members'
+//! clocks, and an event can be lost if its member is destroyed within two seconds.
 
 mod crash_report;
 mod file;

@@ -40,7 +40,7 @@ fn raft_config(timing: &Timing, corrupt_entries: &CorruptEntries, role: MemberRo
         enable_pre_vote: Some(true),
         // A leader without a quorum must stop sending, to allow an election. Otherwise a partial partition of
         // five stalls forever (openraft #2080). The pause outlasts a follower's wait after a late last heartbeat. A
-        // much longer one prevents elections on slow disks: see decisions/0009.
+        // much longer one would let members with slow disks depose each new leader.
         quorum_loss_probe_interval: Some(2 * election_max + timing.heartbeat_ms),
         // A restarted leader would campaign at once, without a pre-vote and even with corrupt entries. It could
         // also confirm reads with an old commit index of its own term (`election/confirmation.rs`).

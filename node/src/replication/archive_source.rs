@@ -1,5 +1,8 @@
 //! The archive of the primary as the source of a secondary: its log, its bases, and the records that name the next
 //! primary.
+//!
+//! If the log has a gap, the leader proposes what a later base has changed, as events and rows. If each member
+//! installed that base instead, apply would depend on the store, and the secondary's own archive would end there.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,8 @@
 //! that it finds there. `state/replication/newest_users.rs` has the rules.
 //!
 //! A new leader begins at the secondary's position, so it reads the log of the whole delay once.
+//!
+//! Ending the delay at each change of users would be simpler, but a new password would then let a mistake through.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -10,6 +10,10 @@
 //! - A call takes one hop at most. A degraded upstream rejects it.
 //! - The upstream accepts calls only from members. It authorizes the client, and writes the audit log.
 //! - A write is sent to a second member only if the first has certainly not executed it.
+//!
+//! Rejecting the calls would be simpler, but many clients have one endpoint, or a balancer that checks no health. Calls
+//! use the peer port, because members may not reach each other's client ports, and have no client certificates. A
+//! member keeps each request until it is answered, so that it can pass on a call that finds damage.
 
 mod calls;
 mod inbound;

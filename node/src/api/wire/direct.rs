@@ -3,6 +3,9 @@
 //! `proxy/` has read the whole message already. The library would need a copy of it and of the headers, and allocates
 //! two buffers of 8 KiB for each call. It still gets all unusual requests (compressed, truncated, undecodable), so the
 //! errors are its own.
+//!
+//! A second path like this one must gain 5 % in repeated runs. With 256 clients, this one gains 11 % of puts and 16 to
+//! 25 % of gets.
 
 use std::sync::Arc;
 

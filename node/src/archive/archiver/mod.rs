@@ -8,6 +8,14 @@
 //!
 //! Nothing goes through the Raft log, and no write waits for anything here. Members choose their roles from what they
 //! have heard (`knowledge.rs`). If two choose the same, some objects are written twice, which is harmless.
+//!
+//! Progress is not recorded in the Raft log, because those records would have to be archived too, so an idle cluster
+//! would never be done. They would also need a quorum and disk space, and the archive matters most when those are lost.
+//!
+//! A clone of all data directories writes to the same archive. A cluster detects that at its start, if it still has the
+//! archive's last entries. Otherwise only `backup verify` finds the fork, and until then a restore could mix both
+//! histories. The archive alone cannot show that its newest objects were deleted, so a running cluster checks that
+//! every hour.
 
 mod drill;
 mod exchange;

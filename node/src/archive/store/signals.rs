@@ -1,4 +1,4 @@
-//! Empty objects with known names, which announce that a listing would show something new (decisions/0041).
+//! Empty objects with known names, which announce that a listing would show something new.
 //!
 //! ```text
 //! signals/<number>-<digest>    there is a new record or mark, or a restore wants a sign of life
@@ -8,6 +8,10 @@
 //! A reader polls with a get, which costs a twelfth of a listing. A signal proves nothing, and a lost one only delays:
 //! readers also list every [`LISTING_INTERVAL_MAX`]. A cluster with a bucket writes signal 0 at feature level 6, and from
 //! then on relies on the others.
+//!
+//! Overwriting one object would be simpler. But a locked bucket rejects that, and R2 and GCS allow one write a second
+//! for a name. An archive in a directory has no signals: its listings are free, and NFS remembers that a name was
+//! missing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

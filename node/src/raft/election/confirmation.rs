@@ -6,6 +6,9 @@
 //! openraft confirms by heartbeats, of which it has only one in flight to each follower, so a read would first wait for
 //! the last one. The leader therefore queries the terms itself, in rounds that may overlap. openraft decides whenever
 //! such a round cannot: before the first commit of a term, or if members do not answer or are of an earlier version.
+//!
+//! A leader's lease would save the round trip, but a clock that jumps could then return old data. Renewals of clients'
+//! leases share openraft's heartbeats, because each would otherwise cost a query to every voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Who leads, and whether this member may campaign. See decisions/0009 for the timing.
+//! Who leads, and whether this member may campaign. `raft/timing.rs` has the timeouts.
 //!
 //! ```text
 //!   leadership.rs        the leader, and whether it is in touch

@@ -3,6 +3,8 @@
 //! Such a leader pauses its messages at intervals, so that followers which still hear it can elect another one
 //! (`start.rs`). The pause depends on its own election timeout, and is too short for a follower with a longer one. So
 //! it steps down in the end (Raft dissertation, §6.2).
+//!
+//! It waits long before that, because it may be sending the snapshot that restores the quorum.
 
 use std::time::Duration;
 

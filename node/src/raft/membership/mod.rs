@@ -4,8 +4,7 @@
 //! not leave a quorum of started members.
 //!
 //! A new voter is added without a vote, though reported to clients as a voter. The leader promotes it once it has
-//! started and caught up (`reconciler.rs`). So adding returns at once, and no quorum depends on an empty
-//! disk (decisions/0013).
+//! started and caught up (`reconciler.rs`). So adding returns at once, and no quorum depends on an empty disk.
 //!
 //! A member that has lost data must not vote as if it had it. `bootstrap_record.rs`, `acknowledged.rs` and
 //! `second_bootstrap.rs` detect that, and `replacement.rs` gives its place to a new member. `joining.rs` has the

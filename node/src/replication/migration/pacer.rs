@@ -2,6 +2,9 @@
 //!
 //! Sending costs etcd's member several milliseconds of a core for each megabyte. Whether clients notice that depends
 //! on its spare capacity. So the rate follows its latency: it grows slowly, and drops after each slow answer.
+//!
+//! The rate has a floor, at which a read still ends before etcd's compactions overtake it. Snapshots after the first
+//! have the full rate, because clients wait for them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

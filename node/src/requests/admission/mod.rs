@@ -11,6 +11,11 @@
 //! the surplus waits before the log. Reads of many rows have queues of their own (`rt/client_pool/`).
 //!
 //! The proposal queue also has a limit, as a last resort for the batches that other members have admitted.
+//!
+//! A fixed limit would be too low for cheap writes, which need large batches, or too high for costly ones. The limit
+//! follows the cost in apply, and not the total latency, which would mistake a slow disk for overload. The queues
+//! reject late, because most etcd clients do not repeat a rejected write. Rates are counted on each member, because a
+//! rate for the whole cluster would need messages for every request.
 
 mod pacer;
 mod release_allowance;

@@ -21,6 +21,9 @@
 //!
 //! Writes of P0 have a second queue and batcher, with slots of their own. A batch releases its slot early
 //! if it only waits for its outcome.
+//!
+//! Commands share an entry because each entry has a fixed cost: its records, a pass through Raft, and a message to each
+//! follower. Each command still has its own outcome, so no code may derive a revision from a log index.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,11 @@
 //! The table of shares, and how a limit is divided between them.
+//!
+//! Limits that are chosen one by one add up to more than a small machine has. A limit on resident memory would react
+//! late, and could not show which client to disconnect. So only the total is a setting, and a new buffer that load can
+//! fill gets a row here, or counts for an existing share.
+//!
+//! The limits of apply have no share, because all members must be able to apply the same entries. Entries that wait for
+//! the Raft log have none either: the limits on running writes and on replication bound them.
 
 const MIB: usize = 1024 * 1024;
 

@@ -32,6 +32,8 @@ pub async fn every(interval: Duration, mut job: impl AsyncFnMut()) {
 }
 
 /// Delays that double up to a maximum: 1 s, 2 s, 4 s, 5 s, 5 s for `Backoff::new(1 s, 5 s)`.
+///
+/// No crate does this for us, because the simulator must control time and chance.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     first: Duration,

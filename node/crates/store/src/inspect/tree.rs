@@ -1,4 +1,6 @@
 //! Sums over the prefixes of keys, in one pass and with bounded memory.
+//!
+//! Prefixes are chosen by their share, and not by a depth, so one command finds `/registry/events/` as well as `jobs/`.
 
 use std::ops::AddAssign;
 

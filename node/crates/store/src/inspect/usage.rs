@@ -1,4 +1,7 @@
 //! Sizes by prefix, from one scan of Versions.
+//!
+//! Sums in the segments of `mvcc/read/counts.rs` would answer sooner, but apply would then have to read the size of
+//! each replaced value, and GC that of each deleted one.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -6,6 +6,9 @@
 //!
 //! The address is an IP address (4 or 16 bytes) and a port (2, big-endian), or empty. An author is part of the row of
 //! its event, so it is compacted, compared and repaired with that row.
+//!
+//! A current value thus keeps its author however old it is. An index by revision would lose the author at the next
+//! compaction.
 
 use std::net::{IpAddr, SocketAddr};
 

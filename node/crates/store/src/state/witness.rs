@@ -2,6 +2,10 @@
 //! no keys and no leases.
 //!
 //! None of these depends on keys, so a witness computes the same as the other members.
+//!
+//! A witness still has the whole log. With only the positions of entries, it would acknowledge writes that exist on one
+//! other member only. So it is an ordinary voter to Raft. As leader it accepts no writes, and transfers leadership as
+//! soon as a member with data has its log.
 
 use std::ops::ControlFlow;
 

@@ -1,4 +1,4 @@
-//! Builds a whole state from the damaged states of several members. Needs no leader (decisions/0021).
+//! Builds a whole state from the damaged states of several members. Needs no leader.
 //!
 //! ```text
 //!   Meta, Lease, Auth    copied from this member, in one view; they set the log index and the revision
@@ -7,6 +7,11 @@
 //!   History              each listed event from the first member where it verifies, this one first
 //!   Current, LeaseKey    derived from the newest version of each key
 //! ```
+//!
+//! With one bad block on each member, no peer can send a snapshot, although every row still exists twice. Members
+//! cannot exchange files, because RocksDB's files differ between them. A merge needs disk space for a second state. It
+//! fails if no member can read some event, if members disagree, or if leases, users or metadata are damaged on all
+//! members.
 
 mod source;
 

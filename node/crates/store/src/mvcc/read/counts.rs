@@ -14,6 +14,9 @@
 //!
 //! A segment that has grown too large is *due*, and [`RangeCounts::split_next`] divides it in the background. A new
 //! state is one due segment. So this is only a cache: it is not stored, and apply never reads it.
+//!
+//! Every response to `Range` has the count of the whole range, and Holdfast has no index of all keys in memory, as etcd
+//! has. Transactions do not use the counts, because their results and limits must be the same on all members.
 
 use std::collections::VecDeque;
 use std::ops::{AddAssign, ControlFlow, SubAssign};

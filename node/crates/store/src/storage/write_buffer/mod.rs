@@ -16,6 +16,10 @@
 //! - Rows are sorted once for each memtable, and a row that changes often reaches the engine below once.
 //!
 //! The design follows the memtables of LSM trees (O'Neil et al., 1996), as in LevelDB and RocksDB.
+//!
+//! RocksDB's own memtable sorts each row into a skip list at once, which is a large part of the cost of a write. Its
+//! hash tables need key prefixes of a fixed length, and its C interface cannot add finished table files to several
+//! columns atomically.
 
 mod column_lock;
 mod memtable;
