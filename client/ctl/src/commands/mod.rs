@@ -98,7 +98,6 @@ pub(crate) enum Command {
     /// Shows members by zone, the leader, replication lag, and whether the cluster survives the loss of any zone
     Topology,
     /// Compares the data of all members, value by value; exit code 10 if any differs
-    #[command(alias = "audit")]
     Scrub(scrub::ScrubArgs),
     /// Limits of tenants: set, get, list, remove
     #[command(subcommand)]
