@@ -8,7 +8,6 @@ use holdfast_base::rt;
 use holdfast_base::types::{Condition, MemberId};
 use holdfast_proto::archive::archiver_client::ArchiverClient;
 use holdfast_proto::archive::{ExchangeRequest, MemberState, Summary};
-use tonic::Code;
 
 use super::Archiver;
 use super::knowledge::{Failure, Roles};
@@ -37,11 +36,8 @@ impl Archiver {
         let peers = self.member().peers();
         let Ok(channel) = peers.channel_to(member.0, Purpose::Forwarding) else { return };
         let request = ExchangeRequest { envelope: Some(peers.envelope(member.0)), state: Some(self.own_state()) };
-        match ArchiverClient::new(channel).exchange(request).await {
-            Ok(state) => self.receive(member, state.into_inner()),
-            // An earlier version, which does not archive.
-            Err(status) if status.code() == Code::Unimplemented => self.receive(member, MemberState::default()),
-            Err(_unreachable) => {}
+        if let Ok(state) = ArchiverClient::new(channel).exchange(request).await {
+            self.receive(member, state.into_inner());
         }
     }
 

@@ -84,7 +84,7 @@ pub fn add_range(result: &mut ScrubResult, range: &ScrubbedRange) {
     }
     for found in &range.members {
         match result.members.iter_mut().find(|member| member.id == found.id) {
-            // Keys must be repaired also while members run an earlier version, or no marker can be committed.
+            // Keys must be repaired also while no marker can be committed.
             Some(member) if range.is_metadata && found.result() == MemberResult::NotCompared => {
                 if member.result() == MemberResult::Equal {
                     member.detail = format!("keys only; leases and users not compared: {}", found.detail);
@@ -109,13 +109,11 @@ pub fn verified_members(result: &ScrubResult) -> Vec<u64> {
     result.members.iter().filter(|member| member.result() == MemberResult::Equal).map(|member| member.id).collect()
 }
 
-/// By commit index, and then by the clocks. Only by the clocks if an earlier version, which sets no index, led one of
-/// the scrubs. On a tie, the worse result counts.
+/// By commit index, and then by the clocks. On a tie, the worse result counts.
 pub fn newest_result(results: Vec<ScrubResult>) -> Option<ScrubResult> {
-    let has_indexes = results.iter().all(|result| result.commit_index > 0);
     results.into_iter().max_by_key(|result| {
         let worst = result.members.iter().map(|member| member.result()).max();
-        (has_indexes.then_some(result.commit_index), result.finished_unix_s, worst)
+        (result.commit_index, result.finished_unix_s, worst)
     })
 }
 
@@ -242,6 +240,5 @@ mod tests {
         let result =
             |commit_index, finished_unix_s| ScrubResult { commit_index, finished_unix_s, ..Default::default() };
         assert_eq!(newest_result(vec![result(9, 200), result(9, 100), result(7, 5000)]), Some(result(9, 200)));
-        assert_eq!(newest_result(vec![result(0, 200), result(9, 100)]), Some(result(0, 200)), "an earlier version");
     }
 }

@@ -297,7 +297,6 @@ impl Scrubber {
     }
 }
 
-/// Earlier versions send the index 0, which is never older.
 fn is_older(result: &ScrubResult, other: &ScrubResult) -> bool {
-    (1..other.commit_index).contains(&result.commit_index)
+    result.commit_index < other.commit_index
 }

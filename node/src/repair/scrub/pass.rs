@@ -225,9 +225,6 @@ impl ScrubPass {
                 self.unconfirmed.lock().extend(response.is_unconfirmed.then_some(member));
                 answer_from_wire(response)
             }
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                ChunkAnswer::Unavailable("it runs an earlier version".to_owned())
-            }
             Ok(Err(status)) => {
                 self.scrubber.member.note_failure(member, &status);
                 // Only an error of the connection has a source.
