@@ -31,7 +31,7 @@ impl<'a> Pod<'a> {
 
     pub fn command(self, action: Action) -> String {
         let arguments = match (action, self.name) {
-            (Action::Ctl(_) | Action::CtlInTurn(..), _) => return action.shell_command(),
+            (Action::Ctl(_), _) => return action.shell_command(),
             (_, None) => "get pods".to_owned(),
             (Action::ShowService | Action::StartService | Action::RequestLiveness, Some(pod)) => {
                 format!("describe pod {pod}")

@@ -17,8 +17,6 @@ pub struct Remedy {
 pub enum Action {
     /// The arguments of `holdfastctl`.
     Ctl(&'static str),
-    /// Those of two runs. The second needs the success of the first.
-    CtlInTurn(&'static str, &'static str),
     ShowService,
     StartService,
     StopService,
@@ -38,7 +36,6 @@ impl Action {
     pub fn shell_command(self) -> String {
         match self {
             Self::Ctl(arguments) => format!("holdfastctl {arguments}"),
-            Self::CtlInTurn(first, second) => format!("holdfastctl {first} && holdfastctl {second}"),
             Self::ShowService => "systemctl status holdfast".to_owned(),
             Self::StartService => "systemctl start holdfast".to_owned(),
             Self::StopService => "systemctl stop holdfast".to_owned(),
@@ -106,7 +103,6 @@ remedies! {
     STANDBY Ctl("topology") "docs/operate/zones.md#standbys"
     STATE_CORRUPT OnMachine("dmesg | tail") "docs/runbooks/state-corrupt.md"
     SWITCH Ctl("switch list") "docs/operate/overload.md#switches"
-    TOKENS CtlInTurn("upgrade finish", "auth rotate") "docs/operate/users.md#stolen-credentials"
     WITNESS Ctl("topology") "docs/operate/zones.md#witness"
 
     // Why a member does not answer a client.

@@ -88,10 +88,6 @@ texts! {
     unknown_method = Unknown, "etcdserver: unknown method";
     fenced = FailedPrecondition, "holdfast: fencing token rejected";
     feature_level_unsupported = FailedPrecondition, "holdfast: feature level not supported by all members";
-    keys_need_upgrade = FailedPrecondition,
-        "holdfast: idempotency keys need feature level 3; start all members, then run `holdfastctl upgrade finish`";
-    policy_needs_upgrade = FailedPrecondition,
-        "holdfast: limits and switches need feature level 3; start all members, then run `holdfastctl upgrade finish`";
     outcome_no_longer_known = FailedPrecondition, "holdfast: outcome no longer known";
     policy_rejected = FailedPrecondition, "holdfast: policy not changed";
     not_primary = FailedPrecondition, "holdfast: this cluster is not the primary";

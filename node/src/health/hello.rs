@@ -99,6 +99,7 @@ impl Health {
             history_id: self.member.peers().acknowledged().history_id(),
             unreachable: self.member.peers().unreachable(),
             feature_level: self.member.feature_level().unwrap_or_default().0,
+            supported_level: self.member.applier().state_machine.supported.0,
             damage: self.member.damage().unwrap_or_default(),
             file_error: self.file_error(),
             leader_priority: self.member.leader_priority(),

@@ -85,7 +85,7 @@ impl Health {
             rejections: Mutex::default(),
             space: Mutex::default(),
             pause_permission: space::PausePermission::default(),
-            has_joined: has_joined.into(),
+            has_joined: (has_joined && !member.is_below_minimum_level()).into(),
             has_first_revision: false.into(),
             has_initial_level: false.into(),
             reported_state: Mutex::new(("", rt::now())),

@@ -58,10 +58,15 @@ impl Member {
     }
 
     /// The feature level of the cluster, as of the applied state. Check it before you propose or write anything that
-    /// belongs to a higher level than [`FeatureLevel::FIRST`].
+    /// belongs to a higher level than [`FeatureLevel::MINIMUM`].
     pub fn feature_level(&self) -> Result<FeatureLevel, RequestError> {
         let engine = self.store().engine();
         Ok(storage::feature_level(engine.view().as_ref())?)
+    }
+
+    /// Whether the applied state is too old to serve clients. An unreadable state is not: damage has its own errors.
+    pub fn is_below_minimum_level(&self) -> bool {
+        self.feature_level().is_ok_and(|level| level < FeatureLevel::MINIMUM)
     }
 
     /// Members as of the last applied change, which is final: for client answers. For connections and quorums use

@@ -14,10 +14,10 @@ use futures::stream::FuturesUnordered;
 use holdfast_base::rt;
 use holdfast_proto::peer::{HelloRequest, HelloResponse};
 use holdfast_store::state;
-use holdfast_store::storage::EngineError;
+use holdfast_store::storage::{self, EngineError};
 
 use super::StartError;
-use super::bootstrap::{self, check_feature_level};
+use super::bootstrap::{self, check_feature_level, check_minimum_level};
 use super::open::{OpenedData, ResolvedIdentity};
 use crate::net::{self, Dialer};
 use crate::node::settings::Settings;
@@ -42,8 +42,9 @@ pub async fn confirm_with_peers(
     peers: &PeerPool,
     opened: &OpenedData,
 ) -> Result<(), StartError> {
-    let members =
-        members(opened, peers).map_err(|source| StartError::State { dir: settings.data_dir.clone(), source })?;
+    let in_state = |source| StartError::State { dir: settings.data_dir.clone(), source };
+    let members = members(opened, peers).map_err(in_state)?;
+    let own_level = storage::feature_level(opened.store.engine().view().as_ref()).map_err(in_state)?;
     set_addresses(settings, &members, peers);
     let urls = other_urls(settings, &members, resolved);
     // A member that stopped during the bootstrap may have no membership entry.
@@ -99,6 +100,7 @@ pub async fn confirm_with_peers(
     }
     let (answered, took_ms) = (answers.len(), rt::elapsed_since(started).as_millis());
     tracing::info!(queried = urls.len(), answered, took_ms, "data directory compared with peers");
+    check_minimum_level(own_level, answers.values())?;
     let Some(what) = went_back else { return result };
     if opened.find_log_damage(&settings.wal_dir).await? {
         return Err(StartError::EntriesLost { dir: settings.wal_dir.clone(), what });

@@ -189,8 +189,7 @@ async fn replace(settings: &Settings, dialer: &Dialer, known: Option<&NodeIdenti
     let change = Some(Change::Replace(Replacement { old_id, new_id, peer_urls }));
     let channel = dialer.connect_to_member(MemberId(leader.member_id), &url);
     let mut client = peer_client(channel.map_err(|status| status.to_string())?);
-    let changing =
-        client.change_members(ChangeMembersRequest { envelope: Some(envelope), change, is_replacement: false });
+    let changing = client.change_members(ChangeMembersRequest { envelope: Some(envelope), change });
     let answer = rt::timeout(CHANGE_TIMEOUT, Box::pin(changing)).await.map_err(|_| "membership change timed out")?;
     match answer.map_err(|status| status.to_string())?.into_inner().rejection.as_str() {
         "" => Ok(()),

@@ -36,7 +36,7 @@ pub struct MemberAttributes {
     pub history_id: u64,
     /// The highest level that the member supports; 0 until it has started once.
     pub feature_level: FeatureLevel,
-    /// `Data` until the member has published another one, which needs [`FeatureLevel::MEMBER_ROLES`].
+    /// `Data` until the member has published another one.
     pub role: MemberRole,
     /// An initial member of `init` that has no vote yet; see `MemberList::is_forming`.
     pub is_awaited: bool,

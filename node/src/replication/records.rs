@@ -142,6 +142,7 @@ impl Replicator {
     pub(super) async fn check_records(&self, timeout: Duration) -> Result<(), ReplicationError> {
         let Some(archive) = self.own_archive() else { return Ok(()) };
         let listed = self.list_unless_replaced(&archive, timeout).await?;
+        // Such a state may be far behind its log, and then does not show the role of the cluster.
         if self.member().feature_level()? < FeatureLevel::REPLICATION {
             return Ok(());
         }

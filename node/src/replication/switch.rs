@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join;
 use holdfast_base::rt;
-use holdfast_base::types::{FeatureLevel, Revision};
+use holdfast_base::types::Revision;
 use holdfast_proto::log::replication_change::Change;
 use holdfast_proto::log::{Decline, Demote, Promote, Replication};
 use holdfast_proto::utc_text;
@@ -56,9 +56,6 @@ impl Replicator {
             Some(named) => return reject(format!("the cluster is demoted already, for {named}")),
             None if !row.is_primary() => return reject("the cluster is not the primary"),
             None if successor.timeline == cluster.timeline => return reject("the successor is this cluster"),
-            None if self.member().feature_level()? < FeatureLevel::REPLICATION => {
-                return reject("this needs feature level 5; run `holdfastctl upgrade finish`");
-            }
             None => {
                 let timeout = deadline.remaining() / 2;
                 let (readable, recorded) =

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use holdfast_base::env::{mutant_active, sometimes};
 use holdfast_base::rt;
-use holdfast_base::types::{Condition, FeatureLevel, LeaseId, MemberId};
+use holdfast_base::types::{Condition, LeaseId, MemberId};
 use holdfast_proto::log::{Batch, Outcome, outcome};
 use holdfast_proto::peer;
 use holdfast_store::lease::LeaseTable;
@@ -151,7 +151,7 @@ impl Leases {
         }
     }
 
-    /// `None` for missing leases. At least for the first one: a leader of an earlier version answers only for that.
+    /// `None` for missing leases.
     pub async fn remaining(&self, ids: &[LeaseId], deadline: Deadline) -> Result<Vec<Option<LeaseTtl>>, RequestError> {
         let remote = |leader: MemberId| async move {
             self.member.check_primary()?;
@@ -284,8 +284,7 @@ async fn run_checkpoints(leases: &Leases) {
         if !leases.table().has_checkpoints_due(leases.member.uptime()) {
             continue;
         }
-        has_level =
-            has_level || leases.member.feature_level().is_ok_and(|level| level >= FeatureLevel::LEASE_CHECKPOINTS);
+        has_level = has_level || !leases.member.is_below_minimum_level();
         if has_level && let Ok(Err(error)) = rt::timeout(EXPIRE_DEADLINE, checkpoint(leases, term)).await {
             tracing::debug!(%error, "lease checkpoint failed");
         }

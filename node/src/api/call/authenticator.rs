@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_base::rt;
-use holdfast_base::types::{FeatureLevel, Priority};
+use holdfast_base::types::Priority;
 use holdfast_proto::log::auth_change::Change;
 use holdfast_store::auth::{
     self, AuthState, Caller, JwtIdentity, RequiredAccess, SIMPLE_SECRET_BYTES, SimpleToken, TokenId, TokenKey,
     TokenKeys, TokenProvider, UserIdentity,
 };
 use holdfast_store::state::command;
-use holdfast_store::storage::{self, View};
+use holdfast_store::storage::View;
 use parking_lot::Mutex;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
@@ -248,14 +248,6 @@ impl Authenticator {
         self.authorize_locally(&self.inner.member.auth_cache().caller_of_open_call(caller), needs)
     }
 
-    /// Whether a copy of the data is enough to make a token.
-    pub fn has_forgeable_tokens(&self) -> bool {
-        let member = &self.inner.member;
-        member.auth_cache().is_enabled()
-            && !matches!(self.inner.tokens, TokenProvider::Jwt(_))
-            && member.feature_level().is_ok_and(|level| level < FeatureLevel::MEMBER_KEYS)
-    }
-
     /// Whether the local state accepts the token. This call counts as a use.
     pub fn is_valid_token(&self, text: &str) -> bool {
         matches!(self.check_token(text), Ok(TokenCheck::Valid(_)))
@@ -285,10 +277,6 @@ impl Authenticator {
         let is_in_use = self.inner.used_tokens.lock().by_id.contains_key(&id);
         if is_in_use {
             return Ok(Some((id, token)));
-        }
-        // Under another id, so that this use does not count as a check once the level is raised.
-        if storage::feature_level(view).or_status()? < FeatureLevel::MEMBER_KEYS {
-            return Ok(Some((TokenId::of(&format!("unchecked {text}")), token)));
         }
         let Some(signer) = TokenKey::signer_of(text) else { return Ok(None) };
         let is_of_member =
@@ -388,10 +376,9 @@ impl Authenticator {
                 jwt.issue(&identity, now_unix_ms).ok_or_else(grpc_status::verify_only)
             }
             TokenProvider::Simple { .. } => {
-                let has_keys = self.inner.member.feature_level()? >= FeatureLevel::MEMBER_KEYS;
-                let key = has_keys.then(|| self.own_key(&state));
-                if let Some(key) = key.as_ref().filter(|_| !is_without_leader) {
-                    self.publish_key(key, deadline).await;
+                let key = self.own_key(&state);
+                if !is_without_leader {
+                    self.publish_key(&key, deadline).await;
                 }
                 let token = SimpleToken {
                     user: name.to_owned(),
@@ -400,8 +387,7 @@ impl Authenticator {
                     index: self.inner.member.status().applied_index,
                     nonce: rt::random_u64(),
                 };
-                let text = token.to_text(&state.token_secret);
-                Ok(key.map(|key| key.sign(&text)).unwrap_or(text))
+                Ok(key.sign(&token.to_text(&state.token_secret)))
             }
         }
     }

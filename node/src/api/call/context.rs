@@ -2,12 +2,11 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_base::rt;
-use holdfast_base::types::{FeatureLevel, RequestClass, Revision};
+use holdfast_base::types::{RequestClass, Revision};
 use holdfast_store::auth::{BuiltinRole, Caller, RequiredAccess};
 use holdfast_store::mvcc::author;
 
@@ -86,21 +85,14 @@ impl CallContext {
     pub(super) fn client_deadline(&self) -> Option<Deadline> {
         self.has_client_deadline.then_some(self.deadline)
     }
+
+    /// For the author of a command.
+    pub fn encoded_address(&self) -> Bytes {
+        self.client_address.map(author::encode_address).unwrap_or_default().into()
+    }
 }
 
 impl ApiContext {
-    /// For the author of a command. Empty while members of an earlier version would stop at it.
-    pub fn encoded_address(&self, call: &CallContext) -> Bytes {
-        let has_authors = &self.inner.has_authors;
-        if !has_authors.load(Ordering::Relaxed) {
-            if !self.member().feature_level().is_ok_and(|level| level >= FeatureLevel::AUTHORS) {
-                return Bytes::new();
-            }
-            has_authors.store(true, Ordering::Relaxed);
-        }
-        call.client_address.map(author::encode_address).unwrap_or_default().into()
-    }
-
     /// As far as this member has applied the log. True for all callers while authentication is disabled.
     pub fn is_root(&self, caller: &Caller) -> bool {
         self.authenticator().authorize_locally(caller, &[RequiredAccess::Root]).is_ok()

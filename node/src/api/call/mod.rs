@@ -25,7 +25,7 @@ mod stream_caller;
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use holdfast_base::metrics::{GrpcMetrics, MethodMetrics, ReplicationMetrics, RpcKind};
@@ -126,8 +126,6 @@ struct Inner {
     allows_gameday: bool,
     large_txns: LargeTxns,
     load: Arc<LoadSampler>,
-    /// Set once the feature level has authors.
-    has_authors: AtomicBool,
 }
 
 impl ApiContext {
@@ -157,7 +155,6 @@ impl ApiContext {
             allows_gameday: options.allows_gameday,
             large_txns: LargeTxns::new(),
             load: Arc::clone(options.monitor.load_sampler()),
-            has_authors: AtomicBool::new(false),
         };
         Self { inner: Arc::new(inner) }
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use holdfast_base::metrics::RpcKind::{ServerStream, Unary};
 use holdfast_base::rt;
-use holdfast_base::types::FeatureLevel;
 use holdfast_proto::archive::archiver_server::Archiver as ArchiverApi;
 use holdfast_proto::archive::{ExchangeRequest, FindRequest, FindResponse, KeysRequest, MemberState};
 use holdfast_proto::encryption::Key;
@@ -124,11 +123,6 @@ impl BackupService {
                 revision.0
             }
             (None, Some(start)) => start.compact_revision.max(1),
-            _ if context.member().feature_level()? < FeatureLevel::TIME_INDEX => {
-                return Err(Status::out_of_range(
-                    "holdfast: the cluster records no times until `upgrade finish` has run",
-                ));
-            }
             _ => return Err(Status::out_of_range(format!("holdfast: the cluster's history begins after {time}"))),
         };
         let header = Some(context.member().header_at(context.member().revision()?));

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use holdfast_base::metrics::RpcKind::Unary;
-use holdfast_base::types::FeatureLevel;
 use holdfast_proto::v1::members_server::Members;
 use holdfast_proto::v1::{DecommissionRequest, DecommissionResponse};
 use holdfast_store::auth::BuiltinRole;
@@ -32,12 +31,6 @@ impl MembersService {
     async fn answer_decommission(&self, name: String, call: CallContext) -> Result<DecommissionResponse, Status> {
         // Checks the caller with the current users and roles, which apply does not do for a membership change.
         self.context.read_barrier(&call).await.map_err(grpc_status::as_not_proposed)?;
-        if self.context.member().feature_level()? < FeatureLevel::DECOMMISSIONING {
-            return Err(Status::failed_precondition(
-                "holdfast: decommissioning needs feature level 5; run `holdfastctl upgrade finish`, or use `member \
-                 remove`",
-            ));
-        }
         self.membership.change_members(MemberChange::Decommission(name), call.deadline).await?;
         Ok(DecommissionResponse { header: Some(self.context.member().header()?) })
     }

@@ -116,13 +116,13 @@ impl OperationsService {
     async fn answer_security(&self) -> Result<SecurityResponse, Status> {
         let _permit = self.queries.try_acquire().map_err(|_busy| RequestError::Overloaded)?;
         let is_open = !self.context.member().auth_cache().is_enabled();
-        let can_forge = self.context.authenticator().has_forgeable_tokens();
         let empty_password = self.has_empty_root_password().await?.then_some("root's password is empty; change it");
         let open = is_open.then_some("off, so every client is root; see docs/operate/users.md");
         let of_state = [
             ("authentication", open.or(empty_password)),
             ("peer-port", self.peer_port.open_reason()),
-            ("tokens", can_forge.then_some("a backup can forge them; run `upgrade finish` and `auth rotate`")),
+            // Always passes, because members sign their tokens. Programs may look for it in the list.
+            ("tokens", None),
         ];
         let checks = Arc::clone(&self.checks);
         let of_settings = rt::spawn_blocking(move || checks()).await.map_err(|it| Status::internal(it.to_string()))?;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use holdfast_base::metrics::RpcKind::Unary;
 use holdfast_base::rt;
-use holdfast_base::types::{FeatureLevel, Revision};
+use holdfast_base::types::Revision;
 use holdfast_proto::log::outcome::Result as Outcome;
 use holdfast_proto::log::policy_change::Change;
 use holdfast_proto::log::{LimitChange, Policy};
@@ -56,7 +56,6 @@ impl PolicyService {
     async fn answer_set_limit(&self, request: SetLimitRequest, call: CallContext) -> Result<PolicyResponse, Status> {
         let limit = request.limit.unwrap_or_default();
         let tenant = validated_tenant(limit.tenant.as_ref())?.clone();
-        self.context.require_overload_control(&call).await?;
         let mut change = LimitChange::default();
         let mut status = LimitStatus { limit: Some(limit.clone()), ..LimitStatus::default() };
         if limit.keys > 0 || limit.stored_bytes > 0 {
@@ -116,8 +115,6 @@ impl PolicyService {
         }
         if switch.feature() != Feature::PrefixWrites {
             switch.id = 0;
-        } else if self.context.member().feature_level()? < FeatureLevel::REPLICATION {
-            return Err(grpc_status::feature_level_unsupported());
         }
         let is_valid = |text: &str| !text.trim().is_empty() && text.len() <= TEXT_BYTES_MAX;
         if !(is_on || is_valid(&switch.author) && is_valid(&switch.reason)) {
@@ -126,7 +123,6 @@ impl PolicyService {
         if matches!(&call.caller, Caller::User(identity) if *identity.user != switch.author) {
             switch.author = format!("{} (as {})", switch.author, call.caller.name());
         }
-        self.context.require_overload_control(&call).await?;
         let change = Change::Switch(SetSwitchRequest { switch: Some(switch.clone()), is_on });
         let response = self.change(change, &call).await?;
         if is_on {

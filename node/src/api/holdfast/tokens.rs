@@ -1,7 +1,6 @@
 //! Tokens: replaces the keys of simple tokens, for `holdfastctl auth rotate`.
 
 use holdfast_base::metrics::RpcKind::Unary;
-use holdfast_base::types::FeatureLevel;
 use holdfast_proto::log::auth_change::Change;
 use holdfast_proto::log::outcome::Result as Outcome;
 use holdfast_proto::v1::tokens_server::Tokens;
@@ -14,8 +13,6 @@ use crate::api::call::{ApiContext, CallContext, RpcMethod};
 use crate::api::grpc_status;
 
 const KEYS_ARE_FILES: &str = "holdfast: the keys of JSON web tokens are files; restart the members with new ones";
-const NEEDS_UPGRADE: &str =
-    "holdfast: rotation needs feature level 5; start all members, then run `holdfastctl upgrade finish`";
 
 pub struct TokensService {
     context: ApiContext,
@@ -35,9 +32,6 @@ impl TokensService {
         }
         if !self.context.authenticator().has_simple_tokens() {
             return Err(Status::failed_precondition(KEYS_ARE_FILES));
-        }
-        if member.feature_level()? < FeatureLevel::MEMBER_KEYS {
-            return Err(Status::failed_precondition(NEEDS_UPGRADE));
         }
         let rotate = command::auth_change(Change::RotateTokenSecret(Authenticator::generate_secret().into()));
         self.context.propose(rotate, &call, |outcome| matches!(outcome, Outcome::AuthChange(_)).then_some(())).await?;

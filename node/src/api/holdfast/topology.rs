@@ -94,10 +94,6 @@ impl TopologyService {
         expiring.map(problem).collect()
     }
 
-    fn security_problems(&self) -> impl Iterator<Item = health::Problem> {
-        self.peer_port_problem().into_iter().chain(self.token_problem())
-    }
-
     /// Until an upgrade is finished, members of an earlier version may call, and they send no proof.
     fn peer_port_problem(&self) -> Option<health::Problem> {
         let member = self.context.member();
@@ -105,14 +101,6 @@ impl TopologyService {
         let name = member.peers().name_or_id(member.member_id().0);
         let text = format!("peer port open to clients, because the feature level is below 6: member {name}");
         Some(health::Problem { member: Some(member.member_id()), ..health::Problem::new(text, Remedy::OPEN_PEER_PORT) })
-    }
-
-    /// It concerns the whole cluster, so only the leader reports it.
-    fn token_problem(&self) -> Option<health::Problem> {
-        let text = "tokens can be forged from a backup, because the feature level is below 5".to_owned();
-        let is_found =
-            self.context.member().replica().is_leader() && self.context.authenticator().has_forgeable_tokens();
-        is_found.then(|| health::Problem::new(text, Remedy::TOKENS))
     }
 
     fn name_largest_prefixes(&self, problems: &mut [health::Problem], caller: &Caller) {
@@ -155,7 +143,7 @@ impl TopologyService {
         local.extend(self.archiver.iter().flat_map(Archiver::problems));
         local.extend(self.replicator.problems().into_iter().chain(context.migrator().problem()));
         // They show where to attack.
-        local.extend(self.security_problems().filter(|_| context.is_monitor(&call.caller)));
+        local.extend(self.peer_port_problem().filter(|_| context.is_monitor(&call.caller)));
         let mut shared: Vec<_> = assessment.outage().into_iter().chain(found.warnings.clone()).collect();
         self.name_largest_prefixes(&mut shared, &call.caller);
         // The peers of a member that a game day has cut off do not know the reason.

@@ -205,7 +205,6 @@ impl Peer for PeerService {
         }
         let replaced = match &change {
             MemberChange::Replace { old, .. } => vec![*old],
-            MemberChange::Remove(member) if request.is_replacement => vec![*member],
             MemberChange::Join(joiner) => {
                 joiner.predecessors(&self.member.members()).iter().map(|old| old.id).collect()
             }

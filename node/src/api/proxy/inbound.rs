@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::rt;
-use holdfast_base::types::{Condition, FeatureLevel, MemberId, Revision};
+use holdfast_base::types::{Condition, MemberId, Revision};
 use holdfast_proto::peer::ProxiedCall;
 use http::{HeaderValue, request};
 use prost::Message as _;
@@ -104,9 +104,8 @@ async fn admit(context: &ApiContext, head: &mut request::Parts, log_limit: &rt::
     Ok(())
 }
 
-/// The sender names the client's user. So it must prove its own ID while users matter, once all members can.
+/// The sender names the client's user. So it must prove its own ID while users matter.
 async fn is_from_member(member: &Member, sender: MemberId, secret: &[u8]) -> bool {
-    let is_before_keys = || member.feature_level().is_ok_and(|level| level < FeatureLevel::MEMBER_KEYS);
     member.replica().has_member(sender)
-        && (!member.auth_cache().is_enabled() || is_before_keys() || member.has_secret(sender, secret).await)
+        && (!member.auth_cache().is_enabled() || member.has_secret(sender, secret).await)
 }

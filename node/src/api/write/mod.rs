@@ -16,7 +16,7 @@ mod storage_limit;
 
 use holdfast_base::metrics::RejectionReason;
 use holdfast_base::rt;
-use holdfast_base::types::{FeatureLevel, Priority, RequestClass, Revision};
+use holdfast_base::types::{Priority, RequestClass, Revision};
 use holdfast_proto::etcdserverpb::ResponseHeader;
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::outcome::Result as Outcome;
@@ -70,10 +70,9 @@ impl ApiContext {
         };
         if tenants.is_some() {
             self.require_primary(call).await?;
-            command.client_address = self.encoded_address(call);
+            command.client_address = call.encoded_address();
         }
         if let Some(keyed) = &call.idempotency {
-            self.require_level(call, grpc_status::keys_need_upgrade).await?;
             command.idempotency = Some(keyed.to_wire(command.guard.as_ref()));
         }
         let cost = WriteCost::check(self, &command, tenants.as_ref(), call).await?;
@@ -190,21 +189,6 @@ impl ApiContext {
     pub fn check_debt(&self, tenants: &Tenants, call: &CallContext) -> Result<(), Status> {
         let checked = tenants.check_debt(call.request_bytes);
         checked.map_err(|over| self.admission().count_rejection(over, call.class.priority()).into())
-    }
-
-    /// Fails unless the cluster has limits and switches.
-    pub async fn require_overload_control(&self, call: &CallContext) -> Result<(), Status> {
-        self.require_level(call, grpc_status::policy_needs_upgrade).await
-    }
-
-    async fn require_level(&self, call: &CallContext, error: fn() -> Status) -> Result<(), Status> {
-        let has_level = || self.member().feature_level().map(|level| level >= FeatureLevel::OVERLOAD_CONTROL);
-        if has_level()? {
-            return Ok(());
-        }
-        // Another member may have reported the level already.
-        Box::pin(self.read_barrier(call)).await.map_err(grpc_status::as_not_proposed)?;
-        if has_level()? { Ok(()) } else { Err(error()) }
     }
 
     /// Fills in the header of a response, keeping its revision.

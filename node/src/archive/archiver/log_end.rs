@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_base::rt;
-use holdfast_base::types::FeatureLevel;
 
 use super::Archiver;
 use crate::archive::store::signals::QUIET_TIME;
@@ -87,8 +86,7 @@ impl Archiver {
     }
 
     fn records_idle_time(&self) -> bool {
-        let has_level = self.member().feature_level().is_ok_and(|level| level >= FeatureLevel::LOG_END_TIME);
-        has_level && self.switched_off().is_none()
+        !self.member().is_below_minimum_level() && self.switched_off().is_none()
     }
 
     async fn has_quorum(&self) -> bool {

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use holdfast_base::rt;
-use holdfast_base::types::FeatureLevel;
 use holdfast_proto::utc_text;
 use holdfast_proto::v1::switch::Feature;
 use holdfast_proto::v1::{BackupStatusResponse, Switch};
@@ -162,9 +161,6 @@ impl Archiver {
         if stamped > member.peers().wall_clocks().cluster_unix_ms() + CLOCK_DIFFERENCE_MS_MAX {
             let time = utc_text(stamped);
             warnings.push(format!("a leader's clock showed {time}; until then, restore to revisions and not to times"));
-        }
-        if self.summary().base.is_some() && member.feature_level().is_ok_and(|level| level < FeatureLevel::TIME_INDEX) {
-            warnings.push("restores of a prefix to a time need the archive until `upgrade finish` has run".to_owned());
         }
         warnings
     }

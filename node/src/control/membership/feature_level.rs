@@ -1,5 +1,6 @@
 //! The cluster's feature level (`types/feature_level.rs`): an operator raises it at the end of a rolling upgrade. The
-//! initial members of a new cluster raise it themselves, before they serve.
+//! initial members of a new cluster raise it themselves, before they serve, and so do the members of a cluster
+//! below [`FeatureLevel::MINIMUM`].
 
 use std::time::Duration;
 
@@ -16,6 +17,8 @@ use crate::raft::MemberEntry;
 const INITIAL_MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Polling interval meanwhile. Clients wait.
 const INITIAL_MEMBERS_INTERVAL: Duration = Duration::from_millis(20);
+/// Polling interval while an old cluster waits for members, which an operator may have to start.
+const OLD_MEMBERS_INTERVAL: Duration = Duration::from_millis(200);
 const PROPOSAL_TIMEOUT_MS: u64 = 5_000;
 
 impl Membership {
@@ -40,6 +43,29 @@ impl Membership {
                 return tracing::info!(event = "upgrade", feature_level, "feature level of new cluster set");
             }
             rt::sleep(INITIAL_MEMBERS_INTERVAL).await;
+        }
+    }
+
+    /// Proposes [`FeatureLevel::MINIMUM`] once all members support it, until this member has applied that level.
+    pub async fn raise_to_minimum_level(&self) {
+        let mut logged = Vec::new();
+        while self.member.is_below_minimum_level() {
+            let members = self.member.applied_members().unwrap_or_default().members;
+            let awaited = members.iter().filter(|entry| entry.member.feature_level < FeatureLevel::MINIMUM);
+            let awaited: Vec<String> = awaited.map(|entry| self.member.peers().name_or_id(entry.id.0)).collect();
+            if awaited.is_empty() {
+                let raise = command::as_internal(command::raise_feature_level(FeatureLevel::MINIMUM));
+                let _checked_below = self.writes.propose(raise, Deadline::after_ms(PROPOSAL_TIMEOUT_MS)).await;
+            } else if awaited != logged {
+                let doc = "docs/operate/upgrades.md#clusters-below-feature-level-5";
+                tracing::warn!(members = awaited.join(","), doc, "waiting for upgraded members");
+                logged = awaited;
+            }
+            if !self.member.is_below_minimum_level() {
+                let feature_level = self.member.feature_level().unwrap_or_default().0;
+                return tracing::info!(event = "upgrade", feature_level, "minimum feature level reached");
+            }
+            rt::sleep(OLD_MEMBERS_INTERVAL).await;
         }
     }
 }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::rt;
-use holdfast_base::types::{FeatureLevel, MemberId, MemberRole};
+use holdfast_base::types::MemberId;
 use holdfast_proto::peer;
 use holdfast_proto::peer::change_members_request::Change;
 
@@ -84,7 +84,6 @@ impl Membership {
                     let request = peer::ChangeMembersRequest {
                         envelope: Some(self.member.peers().envelope(leader.0)),
                         change: Some(change_to_wire(&change)),
-                        is_replacement: false,
                     };
                     async move {
                         let mut client = self.member.client_of(leader)?;
@@ -154,27 +153,11 @@ impl Membership {
         Err(RequestError::Member(MemberChangeError::FeatureLevelUnsupported))
     }
 
-    fn has_member_roles(&self) -> bool {
-        self.member.feature_level().is_ok_and(|level| level >= FeatureLevel::MEMBER_ROLES)
-    }
-
-    /// Publishes the role as soon as the cluster's feature level allows it.
-    pub async fn publish_role(&self, attributes: MemberAttributes) {
-        while attributes.role != MemberRole::Data && !self.has_member_roles() {
-            rt::sleep(RECONCILE_INTERVAL).await;
-        }
-        if attributes.role != MemberRole::Data {
-            self.publish(attributes).await;
-        }
-    }
-
     /// Publishes this member's name, zone, client URLs, feature level and role until they are committed.
-    pub async fn publish(&self, mut attributes: MemberAttributes) {
-        let role = attributes.role;
+    pub async fn publish(&self, attributes: MemberAttributes) {
         loop {
             // An uncommitted change may be rolled back.
             let agreed = self.member.applied_members().unwrap_or_default();
-            attributes.role = if self.has_member_roles() { role } else { MemberRole::Data };
             let known = agreed.get(self.member.member_id()).map(|view| view.member.clone());
             if let Some(known) = known {
                 let is_same = (known.name == attributes.name)

@@ -4,6 +4,7 @@
 //! member waits for the entry that added it. An initial member is in the very first entry, so it waits for the one with
 //! its client URLs. A restored member also waits for the first revision of its cluster, and after `init`
 //! all members wait until a majority votes. Members with `--initial-cluster` wait for the cluster's feature level.
+//! Members of an old cluster wait until it has [`FeatureLevel::MINIMUM`], so no call needs to check for that level.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -37,7 +38,7 @@ impl Health {
         let members = applied.map(|(_, members)| MemberList::from_wire(members)).unwrap_or_default();
         let (id, is_initial) = (self.member.member_id(), self.member.bootstrap_record().incarnation().0 != 0);
         let has_joined = if is_initial { members.has_published(id) } else { members.get(id).is_some() };
-        let has_joined = has_joined && !members.is_forming();
+        let has_joined = has_joined && !members.is_forming() && !self.member.is_below_minimum_level();
         self.has_joined.fetch_or(has_joined, Ordering::Relaxed);
         !has_joined
     }

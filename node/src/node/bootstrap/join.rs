@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_base::rt;
-use holdfast_base::types::{ClusterId, FeatureLevel, MemberId, MemberRole};
+use holdfast_base::types::{ClusterId, FeatureLevel, MemberId};
 use holdfast_proto::peer::{HelloRequest, HelloResponse, MemberInfo};
 
-use super::{BootstrapError, check_feature_level, other_urls, query_peers, recency};
+use super::{BootstrapError, check_feature_level, check_minimum_level, other_urls, query_peers, recency};
 use crate::net::Dialer;
 use crate::node::StartError;
 use crate::node::data_dir::identity::NodeIdentity;
@@ -61,10 +61,7 @@ fn leader_urls(answer: &HelloResponse) -> impl Iterator<Item = &String> {
 }
 
 fn identify(settings: &Settings, answer: &HelloResponse) -> Result<Joined, BootstrapError> {
-    // Earlier versions take every member for one with data, and may return until the upgrade is finished.
-    if settings.role != MemberRole::Data && answer.feature_level < FeatureLevel::MEMBER_ROLES.0 {
-        return Err(BootstrapError::RolesUnsupported { level: answer.feature_level });
-    }
+    check_minimum_level(FeatureLevel::FIRST, [answer])?;
     let (cluster, urls) = (ClusterId(answer.cluster_id), &settings.advertise_peer_urls);
     let has_started = |member: &&MemberInfo| !member.client_urls.is_empty();
     // The member that this one replaces has the same URLs.

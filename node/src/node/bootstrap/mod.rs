@@ -68,10 +68,11 @@ pub enum BootstrapError {
     )]
     NameMismatch { found: String, member: MemberId, given: String },
     #[error(
-        "--role needs feature level 4, the cluster has {level}; remove this member, run `holdfastctl upgrade finish`, \
-         and add it again"
+        "cluster too old for a rolling upgrade: feature level {level}, needed {}; start this member with its previous \
+         version, and see docs/operate/upgrades.md#clusters-below-feature-level-5",
+        FeatureLevel::MINIMUM
     )]
-    RolesUnsupported { level: u32 },
+    ClusterTooOld { level: FeatureLevel },
 }
 
 /// The value of `--confirm-new-cluster` that covers every code, but for the replacement of a running cluster.
@@ -141,6 +142,25 @@ pub fn check_feature_level(settings: &Settings, answer: &HelloResponse) -> Resul
     UnsupportedLevel::check(FeatureLevel(answer.feature_level), settings.feature_level, &answer.version)
 }
 
+/// Rejects a cluster below [`FeatureLevel::MINIMUM`] in which an earlier version runs. A state may lag, so the highest
+/// level counts: `own_level` is that of this member's state.
+pub fn check_minimum_level<'a>(
+    own_level: FeatureLevel,
+    answers: impl IntoIterator<Item = &'a HelloResponse>,
+) -> Result<(), BootstrapError> {
+    let mut level = own_level;
+    let mut has_earlier_version = false;
+    for answer in answers {
+        level = level.max(FeatureLevel(answer.feature_level));
+        let has_started = !answer.members.is_empty() && !answer.is_replaying;
+        has_earlier_version |= has_started && answer.supported_level == 0;
+    }
+    if has_earlier_version && level < FeatureLevel::MINIMUM {
+        return Err(BootstrapError::ClusterTooOld { level });
+    }
+    Ok(())
+}
+
 /// Orders answers by the age of their list of members, oldest first. A member that is starting, or cannot read its
 /// state, lists none.
 fn recency(answer: &HelloResponse) -> (bool, u64) {
@@ -202,4 +222,29 @@ async fn query_urls(urls: &[String], dialer: &Dialer, question: HelloRequest) ->
         }
     }
     replies
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::peer::MemberInfo;
+
+    use super::*;
+
+    fn of_earlier_version(feature_level: u32) -> HelloResponse {
+        HelloResponse { feature_level, members: vec![MemberInfo::default()], ..HelloResponse::default() }
+    }
+
+    #[test]
+    fn earlier_version_below_the_minimum_level_prevents_the_start() {
+        let is_rejected = |own, answers: &[HelloResponse]| check_minimum_level(FeatureLevel(own), answers).is_err();
+        let upgraded = || HelloResponse { supported_level: FeatureLevel::SUPPORTED.0, ..of_earlier_version(4) };
+        assert!(is_rejected(4, &[of_earlier_version(4)]));
+        assert!(is_rejected(4, &[upgraded(), of_earlier_version(4)]));
+        assert!(is_rejected(1, &[of_earlier_version(0)]), "a version without feature levels");
+        assert!(!is_rejected(4, &[]), "the first member of a restart of all");
+        assert!(!is_rejected(4, &[upgraded(), HelloResponse::default()]), "a member that is starting");
+        assert!(!is_rejected(1, &[of_earlier_version(1), of_earlier_version(5)]), "states that lag");
+        assert!(!is_rejected(5, &[of_earlier_version(1)]), "another state that lags");
+        assert!(!is_rejected(1, &[HelloResponse { is_replaying: true, ..of_earlier_version(1) }]));
+    }
 }

@@ -12,13 +12,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_base::types::{ClusterId, Conditions, FeatureLevel, MemberId, MemberRole};
+use holdfast_base::types::{ClusterId, Conditions, FeatureLevel, MemberId};
 use holdfast_base::{mutant_active, rt};
 use holdfast_proto::peer::{ChangeMembersRequest, Envelope, HelloRequest, HelloResponse, MemberInfo};
 use holdfast_proto::status_text::{START_JOINS, START_NEEDS_CLUSTER};
 
 use super::service::BootstrapService;
-use super::{BootstrapError, Replies, check_feature_level, earlier_data, init, query_all_peers, recency};
+use super::{
+    BootstrapError, Replies, check_feature_level, check_minimum_level, earlier_data, init, query_all_peers, recency,
+};
 use crate::control::{NOT_PROVEN, STILL_RUNNING, change_error_from_name, join_change};
 use crate::net::Dialer;
 use crate::node::data_dir::identity::NodeIdentity;
@@ -162,13 +164,7 @@ impl<'a> Attempts<'a> {
                  them, or see docs/runbooks/quorum-loss.md"
             )));
         };
-        if settings.role != MemberRole::Data && hello.feature_level < FeatureLevel::MEMBER_ROLES.0 {
-            return Ok(Err("--role needs feature level 4; run `holdfastctl upgrade finish`".to_owned()));
-        }
-        let has_moved = former().is_some_and(|it| !it.peer_urls.iter().any(|url| self.joiner.peer_urls.contains(url)));
-        if has_moved && hello.feature_level < FeatureLevel::PREDECESSORS.0 {
-            return Ok(Err("another peer URL needs feature level 5; run `holdfastctl upgrade finish`".to_owned()));
-        }
+        check_minimum_level(FeatureLevel::FIRST, [hello])?;
         if self.joiner.was_removed && !Conditions::from_state_name(&hello.state).can_lead() {
             return Ok(Err(format!("a member is {}, and this one may have the last copy of some keys", hello.state)));
         }
@@ -221,7 +217,7 @@ impl<'a> Attempts<'a> {
         let (envelope, change) = (Some(envelope), Some(join_change(&self.joiner)));
         let mut error = "no peer URL".to_owned();
         for url in &leader.peer_urls {
-            let request = ChangeMembersRequest { envelope, change: change.clone(), is_replacement: false };
+            let request = ChangeMembersRequest { envelope, change: change.clone() };
             let channel = self.dialer.connect_to_member(MemberId(leader.id), url);
             let call = async { peer_client(channel?).change_members(request).await };
             match rt::timeout(JOIN_TIMEOUT, Box::pin(call)).await {

@@ -168,8 +168,7 @@ impl InitialMember {
         let change: Change = publish_change(self.member, &this_member);
         for url in urls {
             let Ok(channel) = dialer.connect_to_member(MemberId(leader), url) else { continue };
-            let request =
-                ChangeMembersRequest { envelope: Some(envelope), change: Some(change.clone()), is_replacement: false };
+            let request = ChangeMembersRequest { envelope: Some(envelope), change: Some(change.clone()) };
             let call = async move { peer_client(channel).change_members(request).await };
             match rt::timeout(REGISTER_TIMEOUT, call).await {
                 Ok(Ok(answer)) => match answer.into_inner().rejection.as_str() {

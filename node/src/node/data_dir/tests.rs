@@ -162,7 +162,7 @@ async fn data_directories_of_earlier_versions_open() {
         let node = start(&data_dir, WalOptions::default()).await;
         check_state(&node);
         let level = node.member().feature_level().unwrap();
-        assert_eq!(level, FeatureLevel::FIRST, "an operator decides when no member will return to the old version");
+        assert_eq!(level, FeatureLevel::MINIMUM, "only an operator raises the level further");
         node.components().writes.propose(command::put(put("new", "1", 0)), Deadline::after_ms(20_000)).await.unwrap();
         node.stop().await;
     }

@@ -8,8 +8,8 @@ use crate::api::{self, Components};
 use crate::node::settings::Settings;
 use crate::raft::MemberAttributes;
 
-/// Publishes this member's attributes in the cluster, sets the feature level of a new cluster, and reports the node
-/// as ready.
+/// Publishes this member's attributes in the cluster, raises the feature level of a new or an old cluster, and reports
+/// the node as ready.
 pub async fn run(components: Components, settings: Settings, ready_sender: rt::watch::Sender<bool>) {
     let attributes = MemberAttributes {
         name: settings.name.clone(),
@@ -23,7 +23,7 @@ pub async fn run(components: Components, settings: Settings, ready_sender: rt::w
     };
     let started = rt::now();
     tracing::info!("waiting for leader");
-    components.membership.publish(attributes.clone()).await;
+    components.membership.publish(attributes).await;
     // These log lines are etcd's: its own tests, and scripts, wait for them.
     tracing::info!(
         "local-member-id" = %components.member.member_id(),
@@ -38,6 +38,7 @@ pub async fn run(components: Components, settings: Settings, ready_sender: rt::w
         tracing::info!("waiting for the other initial members");
     }
     components.membership.raise_initial_level().await;
+    components.membership.raise_to_minimum_level().await;
     components.membership.jump_revision().await;
     if is_forming {
         components.health.wait_for_end(Condition::Joining).await;
@@ -54,5 +55,4 @@ pub async fn run(components: Components, settings: Settings, ready_sender: rt::w
     }
     // There may be no receiver.
     let _no_receiver = ready_sender.send(true);
-    components.membership.publish_role(attributes).await;
 }

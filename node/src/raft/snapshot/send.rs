@@ -13,10 +13,9 @@ use bytes::Bytes;
 use futures::Stream;
 use holdfast_base::env::{Disk, OpenMode};
 use holdfast_base::rt;
-use holdfast_base::types::{FeatureLevel, MemberId};
+use holdfast_base::types::MemberId;
 use holdfast_proto::peer;
 use holdfast_proto::peer::raft_client::RaftClient;
-use holdfast_store::storage;
 use openraft::alias::SnapshotOf;
 use openraft::raft::SnapshotResponse;
 use tonic::Status;
@@ -55,10 +54,6 @@ pub async fn send_to(
     vote: OpenraftVote,
     snapshot: SnapshotOf<TypeConfig, SnapshotFiles>,
 ) -> Result<SnapshotResponse<TypeConfig>, Status> {
-    let level = || storage::feature_level(checkpoints.store().engine().view().as_ref()).unwrap_or_default();
-    if target.peers.is_witness() && level() < FeatureLevel::MEMBER_ROLES {
-        return Err(Status::failed_precondition("an earlier version would take the snapshot of a witness for data"));
-    }
     let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
     let send = |snapshot| Box::pin(send(&target, vote, snapshot, checkpoints));
     if let Some(response) = send(snapshot).await? {

@@ -51,8 +51,8 @@ impl Migrator {
             Phase::Copying | Phase::Following | Phase::Aborted => {}
             _ => return Err(wrong_phase(&row)),
         }
-        let level = if login.has_secret() { FeatureLevel::KEPT_LOGINS } else { FeatureLevel::REPLICATION };
-        if self.member().feature_level()? < level {
+        let level = FeatureLevel::KEPT_LOGINS;
+        if login.has_secret() && self.member().feature_level()? < level {
             return rejected(format!(
                 "it needs feature level {level}; start all members, then run `holdfastctl upgrade finish`"
             ));

@@ -273,31 +273,34 @@ async fn large_compressed_request_of_an_unknown_caller_waits_for_nothing() {
     assert_eq!(error_message(kv.range(with_token(get, Some(&claims.to_text(b"guess")))).await), INVALID_TOKEN);
 }
 
-/// A cluster of an earlier release keeps its level until the leader raises it.
+/// Below the minimum level, tokens had no signature, so a backup was enough to forge one.
 #[tokio::test(flavor = "multi_thread")]
-async fn unsigned_tokens_are_reported_and_end_when_the_feature_level_is_raised() {
+async fn old_cluster_rejects_unsigned_tokens_and_shows_its_open_peer_port_only_to_monitors() {
     let mut cluster = ProcessCluster::start(&spec(1)).await;
-    cluster.terminate(0).await;
-    set_feature_level(cluster.data_dir(0), FeatureLevel::MEMBER_ROLES);
-    cluster.restart(0).await;
     let client = cluster.client();
     client.user_add("root", Some(ROOTS_PASSWORD)).await.expect("added");
+    client.user_add("ann", Some("secret")).await.expect("added");
     client.user_grant_role("root", "root").await.expect("granted");
     client.auth_enable().await.expect("enabled");
-    let unsigned = token_of_root(&cluster, 0).await.expect("its password");
-    get(&cluster, 0, "key", Some(&unsigned)).await.expect("root may");
-    let status = crate::operator::ctl(&cluster, &[&format!("--user=root:{ROOTS_PASSWORD}"), "status"], 10).await;
-    assert!(status.contains("tokens can be forged"), "{status}");
-    crate::operator::ctl(&cluster, &[&format!("--user=root:{ROOTS_PASSWORD}"), "user", "add", "ann:secret"], 0).await;
-    let status = crate::operator::ctl(&cluster, &["--user=ann:secret", "status"], 10).await;
-    assert!(!status.contains("forged") && !status.contains("peer port open"), "{status}");
+    cluster.terminate(0).await;
+    set_feature_level(cluster.data_dir(0), FeatureLevel(4));
+    cluster.spawn(0);
+    cluster.wait_for_log(0, "minimum feature level reached").await;
+    cluster.wait_caught_up(0).await;
 
-    crate::operator::ctl(&cluster, &[&format!("--user=root:{ROOTS_PASSWORD}"), "upgrade", "finish"], 0).await;
-    until(WAIT_TIMEOUT, "rejection of the token", || async {
-        let error = get(&cluster, 0, "key", Some(&unsigned)).await.err();
-        error.filter(|error| error.message() == INVALID_TOKEN).ok_or_else(|| "it is valid".to_owned())
-    })
-    .await;
+    let signed = token_of_root(&cluster, 0).await.expect("its password");
+    get(&cluster, 0, "key", Some(&signed)).await.expect("root may");
+    let (unsigned, _signature) = signed.rsplit_once('.').expect("a signature");
+    let rejection = get(&cluster, 0, "key", Some(unsigned)).await.expect_err("it has no signature");
+    assert_eq!(rejection.message(), INVALID_TOKEN);
+
+    let root = format!("--user=root:{ROOTS_PASSWORD}");
+    let status = crate::operator::ctl(&cluster, &[&root, "status"], 10).await;
+    assert!(status.contains("peer port open"), "{status}");
+    let status = crate::operator::ctl(&cluster, &["--user=ann:secret", "status"], 10).await;
+    assert!(!status.contains("peer port open"), "{status}");
+    let finished = crate::operator::ctl(&cluster, &[&root, "upgrade", "finish"], 0).await;
+    assert!(finished.contains("raised from 5"), "{finished}");
 }
 
 /// Makes a stopped member that of a cluster which has not finished its upgrade.

@@ -16,26 +16,16 @@ impl FeatureLevel {
     pub const TIME_INDEX: Self = Self(2);
     /// Adds idempotency keys, limits of tenants, and switches.
     pub const OVERLOAD_CONTROL: Self = Self(holdfast_proto::metadata::IDEMPOTENCY_FEATURE_LEVEL);
-    /// Adds the roles of members to the membership.
-    pub const MEMBER_ROLES: Self = Self(4);
     /// Adds the jump of the revision after a restore.
     pub const REVISION_JUMP: Self = Self(5);
-    /// Adds the remaining times of leases.
-    pub const LEASE_CHECKPOINTS: Self = Self(5);
-    /// Adds the keys with which members sign tokens, and the secrets with which they pass calls on.
-    pub const MEMBER_KEYS: Self = Self(5);
-    /// Adds the time to the archive's records of the log's end.
-    pub const LOG_END_TIME: Self = Self(5);
-    /// Adds the names of decommissioned members to the membership.
-    pub const DECOMMISSIONING: Self = Self(5);
-    /// Adds the replacement of a voter by a member at other URLs.
-    pub const PREDECESSORS: Self = Self(5);
     /// Adds secondary clusters.
     pub const REPLICATION: Self = Self(5);
     /// Adds the authors of events and leases, and the sizes of values beside their keys.
     pub const AUTHORS: Self = Self(5);
     /// The roles `holdfast:monitor`, `holdfast:backup` and `holdfast:operator`.
     pub const BUILTIN_ROLES: Self = Self(5);
+    /// The lowest level at which a cluster serves. The state and the log may be of a lower one, which is raised first.
+    pub const MINIMUM: Self = Self(5);
     /// With authentication on, the peer port demands a proof of membership.
     pub const PEER_PROOFS: Self = Self(6);
     /// A new cluster gets its level before it serves, also if an initial member has not started.
