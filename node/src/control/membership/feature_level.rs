@@ -48,6 +48,9 @@ impl Membership {
 
     /// Proposes [`FeatureLevel::MINIMUM`] once all members support it, until this member has applied that level.
     pub async fn raise_to_minimum_level(&self) {
+        if !self.member.is_below_minimum_level() {
+            return;
+        }
         let mut logged = Vec::new();
         while self.member.is_below_minimum_level() {
             let members = self.member.applied_members().unwrap_or_default().members;
@@ -55,17 +58,15 @@ impl Membership {
             let awaited: Vec<String> = awaited.map(|entry| self.member.peers().name_or_id(entry.id.0)).collect();
             if awaited.is_empty() {
                 let raise = command::as_internal(command::raise_feature_level(FeatureLevel::MINIMUM));
-                let _checked_below = self.writes.propose(raise, Deadline::after_ms(PROPOSAL_TIMEOUT_MS)).await;
+                let _checked_by_loop = self.writes.propose(raise, Deadline::after_ms(PROPOSAL_TIMEOUT_MS)).await;
             } else if awaited != logged {
                 let doc = "docs/operate/upgrades.md#clusters-below-feature-level-5";
                 tracing::warn!(members = awaited.join(","), doc, "waiting for upgraded members");
                 logged = awaited;
             }
-            if !self.member.is_below_minimum_level() {
-                let feature_level = self.member.feature_level().unwrap_or_default().0;
-                return tracing::info!(event = "upgrade", feature_level, "minimum feature level reached");
-            }
             rt::sleep(OLD_MEMBERS_INTERVAL).await;
         }
+        let feature_level = self.member.feature_level().unwrap_or_default().0;
+        tracing::info!(event = "upgrade", feature_level, "minimum feature level reached");
     }
 }
