@@ -6,7 +6,6 @@
 #   SEED=1               `sim`: the first seed; without SEEDS, the only one
 #   TEST=                `test`, `sim`: only tests whose name contains this; SKIP= leaves tests of `sim` out
 #   MUTANT=              `mutants`: only these planted bugs, separated by commas
-#   RECORD=1             `sim`, `jepsen`, `corruption`, `mutants`, `soak`: record the run in jepsen-style-tests/ledger
 #   BENCH=...            `bench`: arguments for the load generator (`make bench BENCH=--help`); BENCH=zones, workloads
 #                        or kubernetes runs only that part; BENCH=large loads 10 million keys
 #   N=100000             `differential`: number of requests; SEED and N of a report reproduce a difference
@@ -45,10 +44,6 @@ sim_profile := $(foreach crate,base client jepsen node proto store,--config prof
 sim_profile += --config profile.dev.package.validit.debug-assertions=true
 SEEDS ?= $(if $(filter command line environment,$(origin SEED)),1,50)
 SEED ?= 1
-
-# `$(call record,SETTINGS) command` runs the command. With RECORD=1 it also appends the result to the ledger.
-ledger := jepsen-style-tests/ledger
-record = $(if $(RECORD),$(ledger)/record.sh $@ "$(strip $(1))") env
 
 shell_scripts := .cargo/cxx .ci/deps .ci/run .ci/test deploy/debian/* deploy/*.sh deploy/*/*.sh docs/demos/*.sh
 shell_scripts += .ci/release/*.sh jepsen-style-tests/*/*.sh jepsen-style-tests/compat/*/*.sh
@@ -110,8 +105,7 @@ sim_test := $(sim_env) timeout --kill-after=10s 60m cargo test $(sim_profile) -p
 sim_output := --nocapture --test-threads=1
 
 sim: deps ## run the simulation tests with SEEDS=50 seeds, or only SEED=1234
-	$(call record,SEED=$(SEED) SEEDS=$(SEEDS) $(TEST:%=TEST=%) $(SKIP:%=SKIP=%)) \
-	    HOLDFAST_SIM_SEED=$(SEED) HOLDFAST_SIM_SEEDS=$(SEEDS) $(sim_test) --test sim $(TEST) -- \
+	HOLDFAST_SIM_SEED=$(SEED) HOLDFAST_SIM_SEEDS=$(SEEDS) $(sim_test) --test sim $(TEST) -- \
 	    $(if $(SKIP),--skip $(SKIP)) $(sim_output)
 
 sim-build: deps
@@ -121,9 +115,7 @@ model: deps ## check the repair of the Raft log in millions of states, with a mo
 	cargo test -p holdfast-node --test log_repair -- --include-ignored --nocapture --test-threads=1
 
 mutants: deps ## check that the simulator finds each planted bug: all, or MUTANT=name
-	$(call record,SEED=$(SEED) $(MUTANT:%=MUTANT=%)) HOLDFAST_MUTANT=$(MUTANT) HOLDFAST_SIM_SEED=$(SEED) \
-	    HOLDFAST_MUTANTS_WRITE=$(if $(MUTANT),,$(if $(RECORD),$(CURDIR)/$(ledger)/mutants.md)) \
-	    $(sim_test) --test sim every_mutant -- --ignored --nocapture
+	HOLDFAST_MUTANT=$(MUTANT) HOLDFAST_SIM_SEED=$(SEED) $(sim_test) --test sim every_mutant -- --ignored --nocapture
 
 # Without a sanitizer, because that needs a nightly compiler, and the decoders have no unsafe code. The profile is that of
 # the tests, with its overflow checks, but optimized.
@@ -141,21 +133,18 @@ fuzz: deps ## fuzz requests, connections and files, each target for MINUTES=20
 # Reports, timelines and logs are kept in target/jepsen.
 jepsen: deps ## test real processes under random faults for MINUTES=5, and check each history
 	cargo build --workspace --bins
-	$(call record,MINUTES=$(or $(MINUTES),5) $(JEPSEN)) $(bins)/jepsen run --minutes $(or $(MINUTES),5) \
+	$(bins)/jepsen run --minutes $(or $(MINUTES),5) \
 	    $(if $(filter command line environment,$(origin SEED)),--seed $(SEED)) $(JEPSEN)
 
 # Results are added to target/corruption.jsonl.
 corruption: deps ## damage files of real members for MINUTES=5, check that they recover
 	cargo build --profile $(PROFILE) --workspace --bins
-	$(call record,SEED=$(SEED) MINUTES=$(or $(MINUTES),5) $(JEPSEN)) \
-	    $(bins)/jepsen corruption --minutes $(or $(MINUTES),5) --seed $(SEED) --record target/corruption.jsonl \
-	    $(if $(RECORD),--write $(ledger)/corruption.md) $(JEPSEN)
+	$(bins)/jepsen corruption --minutes $(or $(MINUTES),5) --seed $(SEED) --record target/corruption.jsonl $(JEPSEN)
 
 # Optimized, because an unoptimized server needs a core for this load. The plot is target/soak/usage.svg.
 soak: deps ## run load, faults and maintenance for MINUTES=120, and check that memory, threads and disk stay flat
 	cargo build --release --workspace --bin holdfast --bin holdfastctl --bin jepsen
-	$(call record,SEED=$(SEED) MINUTES=$(or $(MINUTES),120)) \
-	    target/release/jepsen soak --minutes $(or $(MINUTES),120) --seed $(SEED)
+	target/release/jepsen soak --minutes $(or $(MINUTES),120) --seed $(SEED)
 
 archive: deps ## test and measure the archive, on a directory and on SeaweedFS (S3) if `weed` is installed
 	cargo build --release --workspace --bins
@@ -247,9 +236,9 @@ semver: ## check that the API of the client and proto crates is compatible with 
 	cargo semver-checks -p holdfast-proto -p holdfast-client --all-features \
 	    --baseline-rev $(or $(BASELINE),$$(git describe --tags --abbrev=0 2>/dev/null || echo 409940a))
 
-failover: deps peers ## measure how long writes fail after a leader failure, into jepsen-style-tests/ledger/bench.md
+failover: deps peers ## measure how long writes fail after a leader failure
 	cargo build --release --workspace --bins
-	target/release/jepsen failover --write $(ledger)/bench.md --plot docs/reference/failover.svg $(JEPSEN)
+	target/release/jepsen failover --plot docs/reference/failover.svg $(JEPSEN)
 
 # In memory, because every put would wait for the disk.
 differential: deps peers ## compare the answers of etcd and Holdfast to N=100000 random requests
@@ -260,12 +249,12 @@ differential: deps peers ## compare the answers of etcd and Holdfast to N=100000
 	[ ! -x target/peers/etcd ] || HOLDFAST_JEPSEN_SERVER=etcd HOLDFAST_ETCD_BIN=$(CURDIR)/target/peers/etcd \
 	    cargo test --workspace --test process access_table_holds
 
-bench: deps peers ## benchmark this build, and etcd if installed, into jepsen-style-tests/ledger/bench.md
+bench: deps peers ## benchmark this build, and etcd if installed
 	cargo build --release --workspace --bins
-	target/release/bench $(if $(BENCH),$(BENCH),--write)
-	$(if $(BENCH),,target/release/bench zones --write)
-	$(if $(BENCH),,target/release/bench workloads --write)
-	$(if $(BENCH),,target/release/bench kubernetes --write)
+	target/release/bench $(BENCH)
+	$(if $(BENCH),,target/release/bench zones)
+	$(if $(BENCH),,target/release/bench workloads)
+	$(if $(BENCH),,target/release/bench kubernetes)
 
 kubernetes: deps peers ## run Kubernetes' storage tests, and API servers while members fail; skipped without Go
 	cargo build --profile $(PROFILE) --workspace --bins

@@ -109,9 +109,6 @@ pub struct BenchSetup {
     /// Keep the data and logs of the servers
     #[arg(long)]
     pub keep: bool,
-    /// Replace the section between the markers of this document
-    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "jepsen-style-tests/ledger/bench.md")]
-    pub write: Option<PathBuf>,
     /// Write every run to this file, as JSON
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,

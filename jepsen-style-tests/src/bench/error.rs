@@ -35,8 +35,6 @@ pub enum BenchError {
     Call { what: &'static str, url: String, why: String },
     #[error("wrong answer: {server}, {what}")]
     WrongAnswer { server: String, what: String },
-    #[error("markers missing: {} needs the lines {begin} and {end}", path.display())]
-    NoSection { path: PathBuf, begin: String, end: String },
     #[error("JSON encoding failed: {0}")]
     Json(#[source] serde_json::Error),
     #[error("load generator task failed: {0}")]

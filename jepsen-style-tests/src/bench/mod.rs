@@ -14,7 +14,6 @@
 //!   disk_usage size of the data folders on disk
 //!   report     medians, paired ratios
 //!   table      Markdown tables
-//!   document   the section of ledger/bench.md
 //!   machine    where it ran
 //!   kubernetes another benchmark: the load of a Kubernetes control plane
 //!   overhead   another benchmark: Holdfast with and without its archive, a running scrub, or a large state
@@ -38,7 +37,6 @@ mod campaign;
 mod cluster;
 mod connection;
 mod dataset;
-pub(crate) mod document;
 mod error;
 mod host;
 mod kubernetes;
@@ -52,7 +50,6 @@ mod scenarios;
 mod table;
 mod target;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -123,31 +120,15 @@ async fn until_signalled(benchmark: impl Future<Output = Result<u64, BenchError>
 /// Returns the number of failed requests.
 async fn measure(args: Args) -> Result<u64, BenchError> {
     let plan = args.plan();
-    let output = BenchOutput::open(&args.setup, "bench")?;
     let record = campaign::run(&args, &plan).await?;
-    output.write(&report::render(&record), &record)?;
+    print_results(&args.setup, &report::render(&record), &record)?;
     Ok(record.errors())
 }
 
-/// Writes results to standard output, a JSON file, and a section of a document.
-struct BenchOutput {
-    json: Option<PathBuf>,
-    document: Option<document::Document>,
-}
-
-impl BenchOutput {
-    /// Called before the benchmark, so that an unusable document fails immediately.
-    fn open(setup: &BenchSetup, section: &str) -> Result<Self, BenchError> {
-        let document = setup.write.as_deref().map(|path| document::open(path, section)).transpose()?;
-        Ok(Self { json: setup.json.clone(), document })
-    }
-
-    fn write(self, text: &str, record: &impl Serialize) -> Result<(), BenchError> {
-        println!("\n{text}");
-        if let Some(path) = self.json {
-            let json = serde_json::to_vec_pretty(record).map_err(BenchError::Json)?;
-            std::fs::write(&path, json).map_err(|source| BenchError::File { path, source })?;
-        }
-        self.document.map_or(Ok(()), |document| document.write(text))
-    }
+/// Prints the tables. With `--json`, also writes every run to that file.
+fn print_results(setup: &BenchSetup, tables: &str, record: &impl Serialize) -> Result<(), BenchError> {
+    println!("\n{tables}");
+    let Some(path) = &setup.json else { return Ok(()) };
+    let json = serde_json::to_vec_pretty(record).map_err(BenchError::Json)?;
+    std::fs::write(path, json).map_err(|source| BenchError::File { path: path.clone(), source })
 }

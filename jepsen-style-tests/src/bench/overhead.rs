@@ -23,7 +23,7 @@ use super::host::process::Ports;
 use super::load::{self, BenchLoad, Measured};
 use super::table::Table;
 use super::target::large_state_flags;
-use super::{BenchOutput, target};
+use super::{print_results, target};
 
 const KEYS: u32 = 10_000;
 const VALUE_BYTES: u32 = 256;
@@ -115,13 +115,6 @@ fn geometric_mean(ratios: &[f64]) -> [f64; 3] {
 
 /// Returns the number of failed requests.
 pub async fn measure(args: OverheadArgs) -> Result<u64, BenchError> {
-    let section = match args.feature {
-        Feature::Archive => "archive-overhead",
-        Feature::Scrub => "scrub-overhead",
-        Feature::IdempotencyKeys => "keys-overhead",
-        Feature::Growth => "growth-overhead",
-    };
-    let output = BenchOutput::open(&args.setup, section)?;
     let folder = create_data_folder(&args.setup)?;
     let dataset = Dataset::new(KEYS, VALUE_BYTES, args.setup.seed);
     let mut bench = Overhead { args, dataset, folder: folder.path(), ports: Ports::new() };
@@ -131,7 +124,7 @@ pub async fn measure(args: OverheadArgs) -> Result<u64, BenchError> {
         Feature::IdempotencyKeys => bench.idempotency_keys().await?,
         Feature::Growth => bench.growth().await?,
     };
-    output.write(&text, &all)?;
+    print_results(&bench.args.setup, &text, &all)?;
     Ok(all.iter().flat_map(|pairs| pairs.with.iter().chain(&pairs.without)).map(Measured::error_count).sum())
 }
 

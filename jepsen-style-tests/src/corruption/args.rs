@@ -31,9 +31,6 @@ pub struct CorruptionArgs {
     /// Append each round's result to this file, which runs with other seeds may share
     #[arg(long, value_name = "FILE.jsonl")]
     pub record: Option<PathBuf>,
-    /// Replace the corruption section of this document
-    #[arg(long, value_name = "FILE.md")]
-    pub write: Option<PathBuf>,
     /// Keep the data and logs of clusters whose round ended wrongly
     #[arg(long)]
     pub keep: bool,

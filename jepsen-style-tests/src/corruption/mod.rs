@@ -31,7 +31,6 @@ use round::{ClusterShape, Outcome, Testbed};
 use scenario::Scenario;
 use thiserror::Error;
 
-use crate::bench::document;
 use crate::testbed::process::block_on_until_signal;
 
 #[derive(Debug, Error)]
@@ -40,8 +39,6 @@ pub enum CorruptionError {
     File { path: std::path::PathBuf, source: std::io::Error },
     #[error("invalid record: {path}: {source}", path = .path.display())]
     Record { path: std::path::PathBuf, source: serde_json::Error },
-    #[error(transparent)]
-    Document(#[from] crate::bench::BenchError),
     #[error("{0} rounds ended wrongly; repeat one with --seed, --damage, --rounds 1 and --keep")]
     Failed(usize),
     #[error("interrupted; run again with the same --record to continue")]
@@ -59,8 +56,6 @@ pub fn main(args: &CorruptionArgs) -> ExitCode {
 }
 
 async fn run(args: &CorruptionArgs) -> Result<(), CorruptionError> {
-    // First, so that an unusable document fails now.
-    let document = args.write.as_deref().map(|path| document::open(path, "corruption")).transpose()?;
     let mut record = CorruptionRecord::open(args.record.as_deref())?;
     let scenarios =
         if args.scenarios.is_empty() { Scenario::value_variants().to_vec() } else { args.scenarios.clone() };
@@ -96,11 +91,7 @@ async fn run(args: &CorruptionArgs) -> Result<(), CorruptionError> {
         record.push(round)?;
     }
     record.reload()?;
-    let text = record.render();
-    println!("\n{text}");
-    if let Some(document) = document {
-        document.write(&text)?;
-    }
+    println!("\n{}", record.render());
     match record.failed_rounds() {
         0 => Ok(()),
         failed => Err(CorruptionError::Failed(failed)),

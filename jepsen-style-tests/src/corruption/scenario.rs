@@ -66,7 +66,7 @@ pub enum Setup {
 }
 
 impl Scenario {
-    /// The suite of `ledger/corruption.md`, and the description.
+    /// The suite, T3 to T10 after the paper on CTRL (FAST'18), and the description.
     pub fn title(self) -> &'static str {
         match self {
             Self::EntryCopies => "T3 copies of the last four log entries, each whole on one member",

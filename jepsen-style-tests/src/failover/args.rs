@@ -42,9 +42,6 @@ pub struct FailoverArgs {
     /// Draw the outages
     #[arg(long, value_name = "FILE.svg")]
     pub plot: Option<PathBuf>,
-    /// Replace the failover section of this document
-    #[arg(long, value_name = "FILE.md")]
-    pub write: Option<PathBuf>,
 }
 
 impl FailoverArgs {

@@ -34,7 +34,6 @@ use std::process::ExitCode;
 
 use thiserror::Error;
 
-use crate::bench::document;
 use crate::testbed::process::block_on_until_signal;
 
 #[derive(Debug, Error)]
@@ -47,8 +46,6 @@ pub enum FailoverError {
     Record { path: std::path::PathBuf, source: serde_json::Error },
     #[error("record of another run: {path} has {there}, not {here}; use another file", path = .path.display())]
     OtherServers { path: std::path::PathBuf, there: String, here: String },
-    #[error(transparent)]
-    Document(#[from] crate::bench::BenchError),
     #[error("interrupted; run again with the same --record to continue")]
     Interrupted,
 }
@@ -64,17 +61,11 @@ pub fn main(args: &FailoverArgs) -> ExitCode {
 }
 
 async fn measure(args: &FailoverArgs) -> Result<(), FailoverError> {
-    // First, so that an unusable document fails now.
-    let document = args.write.as_deref().map(|path| document::open(path, "failover")).transpose()?;
     let record = campaign::run(args).await?;
-    let text = report::render(&record);
-    println!("\n{text}");
+    println!("\n{}", report::render(&record));
     if let Some(path) = &args.plot {
         let file = |source| FailoverError::File { path: path.clone(), source };
         std::fs::write(path, plot::svg(&record)).map_err(file)?;
-    }
-    if let Some(document) = document {
-        document.write(&text)?;
     }
     Ok(())
 }

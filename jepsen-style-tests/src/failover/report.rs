@@ -1,4 +1,4 @@
-//! The table of a record, as a section of a document.
+//! The table of a record, in Markdown.
 
 use std::fmt::Write as _;
 

@@ -12,8 +12,8 @@
 //! count as detected, and so does a crash of the process.
 //!
 //! Variables: HOLDFAST_MUTANT (default: all), HOLDFAST_MUTANTS_SEEDS (for each mutant), HOLDFAST_SIM_SEED (the
-//! first), HOLDFAST_MUTANTS_WRITE (document for the table); for `run_one_mutant`, HOLDFAST_MUTANTS_SHOW=1 prints all
-//! log lines and the timeline, and HOLDFAST_MUTANTS_CONTROL=1 runs one seed without the mutant.
+//! first); for `run_one_mutant`, HOLDFAST_MUTANTS_SHOW=1 prints all log lines and the timeline, and
+//! HOLDFAST_MUTANTS_CONTROL=1 runs one seed without the mutant.
 
 use std::any::type_name_of_val;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,8 +43,6 @@ const MUTANT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 const AT_A_TIME: usize = 2;
 /// Prefix of lines for the parent process.
 const REPORT_PREFIX: &str = "MUTANT-REPORT ";
-const BEGIN: &str = "<!-- mutants: begin -->";
-const END: &str = "<!-- mutants: end -->";
 
 fn setting(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|text| !text.is_empty())
@@ -305,15 +303,6 @@ impl Search {
     }
 }
 
-/// Replaces the table between the markers.
-fn write_into(path: &str, table: &str) {
-    let text = std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{path}: {error}"));
-    let (before, rest) = text.split_once(BEGIN).unwrap_or_else(|| panic!("{path} has no {BEGIN}"));
-    let (_, after) = rest.split_once(END).unwrap_or_else(|| panic!("{path} has no {END}"));
-    let text = format!("{before}{BEGIN}\n{table}{END}{after}");
-    std::fs::write(path, text).unwrap_or_else(|error| panic!("{path}: {error}"));
-}
-
 #[test]
 #[ignore = "takes minutes: make mutants"]
 fn every_mutant_is_caught() {
@@ -356,9 +345,6 @@ fn every_mutant_is_caught() {
         rows.join("\n")
     );
     println!("\n{table}");
-    if let Some(path) = setting("HOLDFAST_MUTANTS_WRITE") {
-        write_into(&path, &table);
-    }
     let missed: Vec<&str> =
         mutants.iter().map(|info| info.name).filter(|name| results[name].detection.is_none()).collect();
     assert!(missed.is_empty(), "not detected: {missed:?}");

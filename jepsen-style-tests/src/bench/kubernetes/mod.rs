@@ -24,13 +24,12 @@ mod watches;
 
 pub use args::KubernetesArgs;
 
-use crate::bench::BenchOutput;
 use crate::bench::error::BenchError;
+use crate::bench::print_results;
 
 /// Returns the number of failed requests at the planned rate.
 pub async fn measure(args: KubernetesArgs) -> Result<u64, BenchError> {
-    let output = BenchOutput::open(&args.setup, "kubernetes")?;
     let record = campaign::run(&args).await?;
-    output.write(&report::render(&record), &record)?;
+    print_results(&args.setup, &report::render(&record), &record)?;
     Ok(record.errors())
 }

@@ -28,13 +28,13 @@ use tonic::transport::Channel;
 
 use self::generator::{Counts, Generator, KvRequest};
 use self::probe::{Essential, essential_calls};
-use super::BenchOutput;
 use super::args::BenchSetup;
 use super::campaign::create_data_folder;
 use super::cluster::{BenchCluster, endpoint};
 use super::error::BenchError;
 use super::host::process::Ports;
 use super::host::{machine, proc_stat};
+use super::print_results;
 use super::target::{BenchKind, BenchTarget, Ceiling};
 
 const DATA: (&str, &str) = ("data/", "data0");
@@ -142,7 +142,7 @@ struct Phase {
 
 /// Returns 0, because failed requests are what it measures.
 pub async fn measure(args: OverloadArgs) -> Result<u64, BenchError> {
-    let (output, folder) = (BenchOutput::open(&args.setup, "overload")?, create_data_folder(&args.setup)?);
+    let folder = create_data_folder(&args.setup)?;
     let (mut ports, mut phases) = (Ports::new(), Vec::new());
     let sync_ms = args.sync_delay_ms.unwrap_or(0);
     let fault = args.scan_delay_ms.map(|ms| InjectFaultRequest { fault: Fault::Scan.into(), ms, sync_ms });
@@ -164,7 +164,7 @@ pub async fn measure(args: OverloadArgs) -> Result<u64, BenchError> {
             }
         }
     }
-    output.write(&report::render(&phases, &args), &phases)?;
+    print_results(&args.setup, &report::render(&phases, &args), &phases)?;
     Ok(0)
 }
 

@@ -16,7 +16,6 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use super::{CONNECTIONS_MAX, ScenarioRecord, parse_seconds};
-use crate::bench::BenchOutput;
 use crate::bench::args::{BenchCase, BenchSetup, BenchWorkload};
 use crate::bench::campaign::create_data_folder;
 use crate::bench::cluster::{BenchCluster, FILL_VALUE_BYTES_MAX};
@@ -26,6 +25,7 @@ use crate::bench::error::BenchError;
 use crate::bench::host::process::Ports;
 use crate::bench::host::{disk_usage, proc_stat};
 use crate::bench::load::{self, BenchLoad, check_page};
+use crate::bench::print_results;
 use crate::bench::table::{Spread, Table, mib, ms, number, ratio};
 use crate::bench::target::{BenchKind, BenchTarget, large_state_flags};
 
@@ -104,7 +104,6 @@ impl LargeRun {
 
 /// Returns the number of Holdfast's failures. Those of etcd are a result.
 pub async fn measure(args: LargeArgs) -> Result<u64, BenchError> {
-    let output = BenchOutput::open(&args.setup, "large")?;
     let mut record = ScenarioRecord::new(&args.setup)?;
     let state_bytes = u64::from(args.keys) * (u64::from(args.value_bytes) + KEY_BYTES);
     let reserve_bytes = u64::from(args.reserve_mib) << 20;
@@ -130,7 +129,7 @@ pub async fn measure(args: LargeArgs) -> Result<u64, BenchError> {
         }
         record.runs.push(run);
     }
-    output.write(&render(&args, &record), &record)?;
+    print_results(&args.setup, &render(&args, &record), &record)?;
     Ok(record.runs.iter().filter(|run| run.kind == BenchKind::Holdfast).map(|run| run.failures.len() as u64).sum())
 }
 

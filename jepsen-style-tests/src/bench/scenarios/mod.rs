@@ -35,7 +35,7 @@ const VALUE_BYTES: u32 = 256;
 const CONNECTIONS_MAX: u32 = 64;
 /// Of a run in which the leader changes.
 const ATTEMPTS_MAX: u32 = 3;
-const PATH_OPTIONS: [&str; 5] = ["--holdfast", "--etcd", "--folder", "--write", "--json"];
+const PATH_OPTIONS: [&str; 4] = ["--holdfast", "--etcd", "--folder", "--json"];
 
 #[derive(clap::Args, Clone)]
 pub struct RoundArgs {
@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn printed_command_has_no_paths() {
-        let given = "zones --write --rounds 2 --etcd there --folder=here --only etcd --json a.json";
+        let given = "zones --rounds 2 --etcd there --folder=here --only etcd --json a.json";
         let command = command_without_paths(given.split(' ').map(str::to_owned));
         assert_eq!(command, "make bench BENCH='zones --rounds 2 --only etcd'");
     }

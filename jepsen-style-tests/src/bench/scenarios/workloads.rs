@@ -12,7 +12,6 @@ use tokio::time::sleep;
 
 use super::watchers::{self, PUTS_PER_SECOND, WatchLoad};
 use super::{CONNECTIONS_MAX, RoundArgs, ScenarioRecord, ScenarioRun, VALUE_BYTES};
-use crate::bench::BenchOutput;
 use crate::bench::args::{BenchCase, BenchWorkload};
 use crate::bench::campaign::{create_data_folder, run_alone, start_clusters};
 use crate::bench::cluster::BenchCluster;
@@ -20,6 +19,7 @@ use crate::bench::dataset::{Dataset, PAGE_KEYS};
 use crate::bench::error::BenchError;
 use crate::bench::host::proc_stat::ThreadTimes;
 use crate::bench::load::{self, BenchLoad, Measured};
+use crate::bench::print_results;
 use crate::bench::table::{Spread, Table, mib, ms};
 use crate::bench::target::large_state_flags;
 
@@ -132,7 +132,6 @@ impl NamedWorkload {
 /// Returns the number of failed requests.
 pub async fn measure(args: WorkloadsArgs) -> Result<u64, BenchError> {
     let (setup, rounds) = (&args.rounds.setup, args.rounds.rounds());
-    let output = BenchOutput::open(setup, "workloads")?;
     let mut record = ScenarioRecord::new(setup)?;
     for contender in &mut record.contenders {
         contender.flags = vec![large_state_flags((u64::from(args.keys) * u64::from(VALUE_BYTES)) >> 20)];
@@ -167,7 +166,7 @@ pub async fn measure(args: WorkloadsArgs) -> Result<u64, BenchError> {
          the latency of a watcher is the time from sending a put to receiving its event",
         args.keys,
     );
-    output.write(&record.render(&method, rounds, &table.render()), &record)?;
+    print_results(setup, &record.render(&method, rounds, &table.render()), &record)?;
     Ok(record.errors())
 }
 

@@ -10,7 +10,6 @@ use clap::{ValueEnum, value_parser};
 use serde::Serialize;
 
 use super::{CONNECTIONS_MAX, RoundArgs, ScenarioRecord, ScenarioRun, VALUE_BYTES};
-use crate::bench::BenchOutput;
 use crate::bench::args::{BenchCase, BenchWorkload};
 use crate::bench::campaign::{create_data_folder, start_clusters};
 use crate::bench::cluster::BenchCluster;
@@ -18,6 +17,7 @@ use crate::bench::dataset::Dataset;
 use crate::bench::error::BenchError;
 use crate::bench::host::peer_delay::PeerDelay;
 use crate::bench::load::{self, BenchLoad};
+use crate::bench::print_results;
 use crate::bench::table::{Spread, Table, ms};
 
 const WARM_UP: Duration = Duration::from_millis(200);
@@ -93,7 +93,6 @@ impl ZonesArgs {
 /// Returns the number of failed requests.
 pub async fn measure(args: ZonesArgs) -> Result<u64, BenchError> {
     let (setup, rounds) = (&args.rounds.setup, args.rounds.rounds());
-    let output = BenchOutput::open(setup, "zones")?;
     let folder = create_data_folder(setup)?;
     let (mut record, delay) = (ScenarioRecord::new(setup)?, PeerDelay::default());
     for contender in &mut record.contenders {
@@ -133,7 +132,7 @@ pub async fn measure(args: ZonesArgs) -> Result<u64, BenchError> {
         args.keys,
         probes.join(", "),
     );
-    output.write(&record.render(&method, rounds, &table(&args, &record).render()), &record)?;
+    print_results(setup, &record.render(&method, rounds, &table(&args, &record).render()), &record)?;
     Ok(record.errors())
 }
 
