@@ -46,7 +46,7 @@ SEEDS ?= $(if $(filter command line environment,$(origin SEED)),1,50)
 SEED ?= 1
 
 shell_scripts := .cargo/cxx .ci/deps .ci/run .ci/test deploy/debian/* deploy/*.sh deploy/*/*.sh docs/demos/*.sh
-shell_scripts += .ci/release/*.sh jepsen-style-tests/*/*.sh jepsen-style-tests/compat/*/*.sh
+shell_scripts += .ci/*.sh .ci/release/*.sh jepsen-style-tests/*/*.sh jepsen-style-tests/compat/*/*.sh
 
 help: ## list all commands
 	@grep -E '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /  make \1\t/' | expand -t 22

@@ -6,6 +6,8 @@
 #   TARGETS=1000  random revisions and times to restore
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+# shellcheck source=.ci/skips.sh
+. .ci/skips.sh
 
 export HOLDFAST_BIN=$PWD/target/release/holdfast HOLDFASTCTL_BIN=$PWD/target/release/holdfastctl
 weed=${WEED:-weed}
@@ -14,10 +16,7 @@ tests() { cargo test --workspace --test process -- --nocapture --test-threads=1 
 echo "== a directory"
 tests --include-ignored archive:: --skip attacked_bucket
 
-if ! command -v "$weed" >/dev/null; then
-    echo "skipped: SeaweedFS is not installed (conda-forge has the package seaweedfs)"
-    exit 0
-fi
+command -v "$weed" >/dev/null || skip_rest "S3: SeaweedFS is not installed (conda-forge has the package seaweedfs)"
 # shellcheck source=jepsen-style-tests/compat/seaweedfs.sh
 . jepsen-style-tests/compat/seaweedfs.sh
 
@@ -31,3 +30,4 @@ echo "== S3 with versions"
 s3_put "archive?versioning=" --header 'Content-Type: application/xml' --header 'x-amz-content-sha256: UNSIGNED-PAYLOAD' \
     --data '<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>'
 tests --ignored attacked_bucket
+report_skipped

@@ -6,6 +6,8 @@
 #   COMPAT_DIR=target/compat   folder for packages; kept for the next run
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+# shellcheck source=.ci/skips.sh
+. .ci/skips.sh
 
 packages=${COMPAT_DIR:-target/compat}/examples
 mkdir -p "$packages"
@@ -42,7 +44,7 @@ step "Rust"
 if [ -x "$bin/examples/fenced_lock" ]; then
     for name in "${tasks[@]}" exactly_once_counter; do run "$bin/examples/$name"; done
 else
-    info "SKIPPED: $bin/examples is not built"
+    skip "Rust: $bin/examples is not built"
 fi
 
 step "Go, with clientv3"
@@ -50,7 +52,7 @@ if command -v go >/dev/null; then
     go build -C client/examples/go -o "$(realpath "$packages")/go/" ./...
     for name in "${tasks[@]}" idempotent_put; do run "$packages/go/$name"; done
 else
-    info "SKIPPED: go is not installed"
+    skip "Go: go is not installed"
 fi
 
 step "Python, with aetcd"
@@ -60,7 +62,7 @@ if command -v python3 >/dev/null; then
     for name in "${tasks[@]}"; do run "$packages/venv/bin/python" "client/examples/python/$name.py"; done
     check "$packages/venv/bin/python" client/examples/python/idempotent_put.py
 else
-    info "SKIPPED: python3 is not installed"
+    skip "Python: python3 is not installed"
 fi
 
 step "TypeScript, with etcd3"
@@ -70,5 +72,7 @@ if command -v npm >/dev/null; then
     (cd "$packages/typescript" && npm install --loglevel error --ignore-scripts --no-audit --no-fund >/dev/null)
     check npm --prefix "$packages/typescript" --silent start --
 else
-    info "SKIPPED: npm is not installed"
+    skip "TypeScript: npm is not installed"
 fi
+
+report_skipped

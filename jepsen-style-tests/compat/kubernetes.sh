@@ -22,6 +22,8 @@ set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
+# shellcheck source=.ci/skips.sh
+. "$root/.ci/skips.sh"
 holdfast=$(realpath -m "${HOLDFAST_BIN:-$root/target/debug/holdfast}")
 peers=$(realpath -m "${PEERS_DIR:-$root/target/peers}")
 kubernetes=${KUBERNETES_DIR:+$(realpath "$KUBERNETES_DIR")}
@@ -32,7 +34,7 @@ unset "${!ETCD@}" "${!HOLDFAST@}" KUBECONFIG
 parts=("$@")
 [ "${#parts[@]}" -gt 0 ] || parts=(storage objects pods migration split)
 
-command -v go >/dev/null || { echo "SKIPPED: Go is not installed, but is needed to build Kubernetes"; exit 0; }
+command -v go >/dev/null || skip_rest "all parts: Go is not installed, but is needed to build Kubernetes"
 [ -x "$holdfast" ] || { echo "no server: $holdfast; cargo build --workspace --bins, or set HOLDFAST_BIN"; exit 1; }
 # Called etcd, Holdfast accepts etcd's flags.
 ln -sf "$holdfast" "$dir/bin/holdfast"
@@ -113,7 +115,7 @@ storage() {
     # In memory, because each test starts a cluster.
     memory=$(mktemp -d -p "$(test -w /dev/shm && echo /dev/shm || echo "${TMPDIR:-/tmp}")")
     trap 'rm -rf "$memory"' EXIT
-    [ -x "$peers/etcd" ] || echo "SKIPPED: comparison with etcd: $peers/etcd not found; make peers"
+    [ -x "$peers/etcd" ] || skip "comparison with etcd: $peers/etcd not found; make peers"
     for package in "${packages[@]}"; do
         name=$dir/$(basename "$package")
         echo "k8s.io/apiserver/pkg/$package"
@@ -154,7 +156,7 @@ objects() { control_plane objects -count "${OBJECTS:-50000}"; }
 pods() { control_plane pods -count "${PODS:-900}"; }
 
 migration() {
-    [ -x "$peers/etcdutl" ] || { echo "SKIPPED: migration: $peers/etcdutl not found; make peers"; return 0; }
+    [ -x "$peers/etcdutl" ] || { skip "migration: $peers/etcdutl not found; make peers"; return 0; }
     control_plane migration -count "${OBJECTS:-50000}"
 }
 
@@ -169,3 +171,4 @@ for part in "${parts[@]}"; do
         *) echo "unknown part: $part"; exit 1 ;;
     esac
 done
+report_skipped

@@ -10,18 +10,20 @@ set -euo pipefail
 unset "${!ETCD@}" "${!HOLDFAST@}"
 here=$(cd "$(dirname "$0")" && pwd)
 cd "$here/../../.."
+# shellcheck source=.ci/skips.sh
+. .ci/skips.sh
 
 bin=$(realpath "${BIN:-target/debug}")
 # Timeout for each step, in seconds.
 readonly wait_max_s=90
 readonly pg_names=(alpha beta)
 
-skip() { echo "SKIPPED: $*"; exit 0; }
 [ -x "$bin/holdfast" ] || { echo "$bin/holdfast is missing: cargo build --workspace --bins, or set BIN." >&2; exit 1; }
-[ "$(id -u)" = 0 ] || skip "PostgreSQL must not run as root, and this script starts it as the user postgres: run it as root"
-id postgres >/dev/null 2>&1 || skip "there is no user postgres: apt-get install postgresql"
+[ "$(id -u)" = 0 ] ||
+    skip_rest "PostgreSQL must not run as root, and this script starts it as the user postgres: run it as root"
+id postgres >/dev/null 2>&1 || skip_rest "there is no user postgres: apt-get install postgresql"
 pg_bin=$(find /usr/lib/postgresql -maxdepth 2 -name bin 2>/dev/null | sort -V | tail -1)
-[ -n "$pg_bin" ] || skip "PostgreSQL is not installed: apt-get install postgresql"
+[ -n "$pg_bin" ] || skip_rest "PostgreSQL is not installed: apt-get install postgresql"
 
 # A Python that the user postgres can execute.
 python=""
@@ -31,7 +33,7 @@ for candidate in "$(command -v python3)" /usr/bin/python3; do
         break
     fi
 done
-[ -n "$python" ] || skip "there is no Python that the user postgres may run"
+[ -n "$python" ] || skip_rest "there is no Python that the user postgres may run"
 
 folder=$(mktemp -d "${TMPDIR:-/tmp}/holdfast-patroni.XXXXXX")
 chmod 755 "$folder"
@@ -179,9 +181,10 @@ leads() { [ -n "$(holdfast_leader)" ]; }
 step "Patroni, from PyPI"
 venv=${PATRONI_VENV:-$folder/venv}
 if [ ! -x "$venv/bin/patroni" ]; then
-    "$python" -m venv "$venv" >"$folder/venv.log" 2>&1 || skip "no virtual environment: apt-get install python3-venv"
+    "$python" -m venv "$venv" >"$folder/venv.log" 2>&1 ||
+        skip_rest "no virtual environment: apt-get install python3-venv"
     "$venv/bin/pip" install -q 'patroni[etcd3]' psycopg2-binary >>"$folder/venv.log" 2>&1 ||
-        skip "Patroni cannot be installed"
+        skip_rest "Patroni cannot be installed"
 fi
 info "$("$venv/bin/patroni" --version), $("$pg_bin/postgres" --version), $("$bin/holdfast" --version | grep -im1 holdfast || true)"
 
