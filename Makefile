@@ -45,7 +45,7 @@ sim_profile += --config profile.dev.package.validit.debug-assertions=true
 SEEDS ?= $(if $(filter command line environment,$(origin SEED)),1,50)
 SEED ?= 1
 
-shell_scripts := .cargo/cxx .ci/deps .ci/run .ci/test deploy/debian/* deploy/*.sh deploy/*/*.sh docs/demos/*.sh
+shell_scripts := .cargo/cxx .ci/deps .ci/lint .ci/run .ci/test deploy/debian/* deploy/*.sh deploy/*/*.sh docs/demos/*.sh
 shell_scripts += .ci/*.sh .ci/release/*.sh jepsen-style-tests/*/*.sh jepsen-style-tests/compat/*/*.sh
 
 help: ## list all commands
@@ -85,6 +85,7 @@ check: ## formatting, lints, tidy rules, links in comments, licenses
 	@.ci/deps --check
 	cargo fmt --all --check
 	shellcheck $(shell_scripts)
+	.ci/lint
 	@# A chart can read only its own files, and Helm warns of a link at each command.
 	@for file in deploy/prometheus/alerts.yaml deploy/grafana/*.json; do \
 	    cmp $$file deploy/helm/holdfast/files/$${file##*/} || { echo "run: make fix"; exit 1; }; done
