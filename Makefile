@@ -25,10 +25,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help deps test-deps demo test test-long check fix sim sim-build mutants jepsen failover differential bench
-.PHONY: release fixture upgrade-test etcd-suites soak
-.PHONY: demo-migrate migrations robustness fuzz pgo dist install-test image helm-test console console-test docs site
-.PHONY: peers clientv3 kubernetes corruption model demo-restore demo-region archive regions examples semver reference
+.PHONY: help
 
 PROFILE ?= dev
 BENCH ?=
@@ -48,15 +45,13 @@ SEED ?= 1
 shell_scripts := .cargo/cxx .ci/deps .ci/lint .ci/run .ci/test deploy/debian/* deploy/*.sh deploy/*/*.sh docs/demos/*.sh
 shell_scripts += .ci/*.sh .ci/release/*.sh jepsen-style-tests/*/*.sh jepsen-style-tests/compat/*/*.sh
 
-help: ## list all commands
-	@grep -E '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /  make \1\t/' | expand -t 22
-	@sed -n 's/^#   /    /p' Makefile
+help:
+	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z0-9-]+):.*## /  make \1\t/p' Makefile | expand -t 22 | tail -n +2
+	@printf '\nVariables\n'
+	@sed -n 's/^#   /  /p' Makefile
 
-deps: ## install missing packages on Debian, or print them
-	@.ci/deps
-
-test-deps:
-	@.ci/deps --test
+##@ Try it
+.PHONY: demo demo-restore demo-region demo-migrate
 
 demo: deps ## start three nodes in three zones, kill the leader, check that no write is lost
 	cargo build --profile $(PROFILE) $(programs)
@@ -75,11 +70,20 @@ demo-migrate: ## move a running etcd to Holdfast, with a writer, a watcher and a
 	cargo build --profile $(PROFILE) $(programs)
 	@BIN=$(bins) KEEP=$(KEEP) docs/demos/migrate.sh
 
-test: test-deps ## the tests to run before a commit; TEST=name runs only matching ones, also long ones
-	@.ci/test short $(TEST)
+##@ Develop
+.PHONY: deps test-deps fix check test test-long console console-test
 
-test-long: test-deps ## all other tests: processes under faults, scenarios and more seeds of the simulator
-	@.ci/test long
+deps: ## install missing packages on Debian, or print them
+	@.ci/deps
+
+test-deps:
+	@.ci/deps --test
+
+fix: deps ## fix formatting and lints automatically, and update the chart's copies of alerts and dashboards
+	cp deploy/prometheus/alerts.yaml deploy/grafana/*.json deploy/helm/holdfast/files
+	cargo fmt --all
+	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+	cargo fmt --all
 
 check: ## formatting, lints, tidy rules, links in comments, licenses
 	@.ci/deps --check
@@ -95,11 +99,23 @@ check: ## formatting, lints, tidy rules, links in comments, licenses
 	RUSTDOCFLAGS="-D rustdoc::broken_intra_doc_links" cargo doc --workspace --no-deps --document-private-items
 	cargo test --workspace --test tidy
 
-fix: deps ## fix formatting and lints automatically, and update the chart's copies of alerts and dashboards
-	cp deploy/prometheus/alerts.yaml deploy/grafana/*.json deploy/helm/holdfast/files
-	cargo fmt --all
-	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
-	cargo fmt --all
+test: test-deps ## the tests to run before a commit; TEST=name runs only matching ones, also long ones
+	@.ci/test short $(TEST)
+
+test-long: test-deps ## all other tests: processes under faults, scenarios and more seeds of the simulator
+	@.ci/test long
+
+# The result is committed, so that a build of the server needs no Node.js.
+console: ## build the console from node/console/src; needs Node.js
+	cd node/console && npm ci --ignore-scripts && npm run check && npm run build
+
+console-test: deps console ## test the console in Chromium; screenshots go to target/console
+	@.ci/deps --etcd
+	cargo build --workspace --bins
+	cd node/console && BIN=$(CURDIR)/$(bins) npm test
+
+##@ Search for bugs
+.PHONY: sim sim-build mutants model fuzz jepsen corruption soak archive regions migrations
 
 # Seeds run in parallel; tests run one after another and print their output. The feature alone plants no bug.
 sim_test := $(sim_env) timeout --kill-after=10s 60m cargo test $(sim_profile) -p holdfast-jepsen --features mutants
@@ -112,11 +128,11 @@ sim: deps ## run the simulation tests with SEEDS=50 seeds, or only SEED=1234
 sim-build: deps
 	$(sim_test) --test sim --no-run
 
-model: deps ## check the repair of the Raft log in millions of states, with a model checker
-	cargo test -p holdfast-node --test log_repair -- --include-ignored --nocapture --test-threads=1
-
 mutants: deps ## check that the simulator finds each planted bug: all, or MUTANT=name
 	HOLDFAST_MUTANT=$(MUTANT) HOLDFAST_SIM_SEED=$(SEED) $(sim_test) --test sim every_mutant -- --ignored --nocapture
+
+model: deps ## check the repair of the Raft log in millions of states, with a model checker
+	cargo test -p holdfast-node --test log_repair -- --include-ignored --nocapture --test-threads=1
 
 # Without a sanitizer, because that needs a nightly compiler, and the decoders have no unsafe code. The profile is that of
 # the tests, with its overflow checks, but optimized.
@@ -159,12 +175,20 @@ migrations: test-deps ## move from etcd 3.4 to 3.7 under load and kills, ROUNDS=
 	cargo build --profile $(PROFILE) $(programs)
 	BIN=$(bins) jepsen-style-tests/compat/migrations.sh
 
-robustness: deps ## run etcd's robustness traffic and validator under faults, ROUNDS=5 times in each scenario; needs Go
-	cargo build --profile $(PROFILE) $(programs)
-	BIN=$(bins) jepsen-style-tests/compat/robustness.sh
+##@ Compare with etcd
+.PHONY: peers differential clientv3 etcd-suites robustness kubernetes
 
 peers: ## build the newest etcd into target/peers, for comparisons; skipped without Go
 	@jepsen-style-tests/compat/peers.sh
+
+# In memory, because every put would wait for the disk.
+differential: deps peers ## compare the answers of etcd and Holdfast to N=100000 random requests
+	cargo build --workspace --bins
+	TMPDIR=$$(test -w /dev/shm && echo /dev/shm || echo "$${TMPDIR:-/tmp}") \
+	    $(bins)/differential --seed $(SEED) --requests $(or $(N),100000)
+	@# The table of methods and callers lists etcd's differences, and must hold on etcd 3.7 too.
+	[ ! -x target/peers/etcd ] || HOLDFAST_JEPSEN_SERVER=etcd HOLDFAST_ETCD_BIN=$(CURDIR)/target/peers/etcd \
+	    cargo test --workspace --test process access_table_holds
 
 clientv3: deps peers ## test with etcd's Go client, on the newest etcd and on Holdfast; skipped without Go
 	cargo build --workspace --bins
@@ -174,15 +198,56 @@ etcd-suites: deps ## run etcd's own end-to-end tests on Holdfast, and compare wi
 	$(if $(BIN),,cargo build --profile $(PROFILE) $(programs))
 	BIN=$(or $(BIN),$(bins)) jepsen-style-tests/compat/etcd-suites.py
 
+robustness: deps ## run etcd's robustness traffic and validator under faults, ROUNDS=5 times in each scenario; needs Go
+	cargo build --profile $(PROFILE) $(programs)
+	BIN=$(bins) jepsen-style-tests/compat/robustness.sh
+
+kubernetes: deps peers ## run Kubernetes' storage tests, and API servers while members fail; skipped without Go
+	cargo build --profile $(PROFILE) --workspace --bins
+	HOLDFAST_BIN=$(bins)/holdfast OBJECTS=$(or $(OBJECTS),50000) PODS=$(or $(PODS),900) \
+	    jepsen-style-tests/compat/kubernetes.sh
+
+##@ Measure
+.PHONY: bench failover
+
+bench: deps peers ## benchmark this build, and etcd if installed
+	cargo build --release --workspace --bins
+	target/release/bench $(BENCH)
+	$(if $(BENCH),,target/release/bench zones)
+	$(if $(BENCH),,target/release/bench workloads)
+	$(if $(BENCH),,target/release/bench kubernetes)
+
+failover: deps peers ## measure how long writes fail after a leader failure
+	cargo build --release --workspace --bins
+	target/release/jepsen failover --plot docs/reference/failover.svg $(JEPSEN)
+
+##@ Documents
+.PHONY: docs examples reference site
+
+docs: examples ## run the commands and the programs of README.md and docs/ against a cluster
+	BIN=$(bins) jepsen-style-tests/compat/docs.py
+
 examples: deps ## run the examples in Rust, Go, Python and TypeScript
 	cargo build --workspace --bins --examples
 	@BIN=$(bins) jepsen-style-tests/compat/examples.sh
+
+reference: test-deps ## rewrite the pages of docs/reference that are generated from the code
+	@UPDATE_GOLDEN=1 .ci/test short reference_page
+
+site: ## build the documents into target/site, and check their links; needs mdBook
+	@.ci/site.py
+
+##@ Release
+.PHONY: pgo dist image release fixture semver upgrade-test install-test helm-test
 
 pgo: deps ## build a faster server with profile-guided optimization, into target/pgo
 	.ci/release/pgo.sh
 
 dist: deps ## build static binaries, a tarball and a Debian package into target/dist
 	.ci/release/dist.sh
+
+image: $(if $(BIN),,dist) ## build the container image from the binaries of `dist`; needs docker, podman or buildah
+	deploy/docker/build.sh
 
 release: deps ## build all files of a release into target/artifacts; it names the programs that it needs
 	.ci/release/release.sh
@@ -192,6 +257,12 @@ fixture: test-deps ## save a data directory and archives of this version, which 
 	    { echo "this version is released, so its fixture must not change: raise the version first"; exit 1; }
 	cargo build $(programs)
 	cargo test --workspace --test process save_fixture -- --ignored
+
+# A breaking change passes only with a version number that allows it.
+semver: ## check that the API of the client and proto crates is compatible with that of BASELINE
+	@cargo semver-checks --version >/dev/null 2>&1 || { echo "run: cargo install --locked cargo-semver-checks"; exit 1; }
+	cargo semver-checks -p holdfast-proto -p holdfast-client --all-features \
+	    --baseline-rev $(or $(BASELINE),$$(git describe --tags --abbrev=0 2>/dev/null || echo 409940a))
 
 # In a target folder of its own, because its programs have the same names.
 upgrade-test: test-deps ## upgrade from the build of BASELINE under load, go back, and upgrade again
@@ -206,58 +277,6 @@ upgrade-test: test-deps ## upgrade from the build of BASELINE under load, go bac
 install-test: ## follow docs/start/install.md with the package of `dist`, on three containers; needs root
 	jepsen-style-tests/compat/install.sh
 
-image: $(if $(BIN),,dist) ## build the container image from the binaries of `dist`; needs docker, podman or buildah
-	deploy/docker/build.sh
-
 helm-test: deps ## run the Helm chart on a Kubernetes cluster on this machine, through failures; needs root
 	$(if $(BIN),,cargo build --profile $(PROFILE) $(programs))
 	BIN=$(or $(BIN),$(bins)) jepsen-style-tests/compat/helm/run.sh $(STEPS)
-
-docs: examples ## run the commands and the programs of README.md and docs/ against a cluster
-	BIN=$(bins) jepsen-style-tests/compat/docs.py
-
-reference: test-deps ## rewrite the pages of docs/reference that are generated from the code
-	@UPDATE_GOLDEN=1 .ci/test short reference_page
-
-site: ## build the documents into target/site, and check their links; needs mdBook
-	@.ci/site.py
-
-# The result is committed, so that a build of the server needs no Node.js.
-console: ## build the console from node/console/src; needs Node.js
-	cd node/console && npm ci --ignore-scripts && npm run check && npm run build
-
-console-test: deps console ## test the console in Chromium; screenshots go to target/console
-	@.ci/deps --etcd
-	cargo build --workspace --bins
-	cd node/console && BIN=$(CURDIR)/$(bins) npm test
-
-# A breaking change passes only with a version number that allows it.
-semver: ## check that the API of the client and proto crates is compatible with that of BASELINE
-	@cargo semver-checks --version >/dev/null 2>&1 || { echo "run: cargo install --locked cargo-semver-checks"; exit 1; }
-	cargo semver-checks -p holdfast-proto -p holdfast-client --all-features \
-	    --baseline-rev $(or $(BASELINE),$$(git describe --tags --abbrev=0 2>/dev/null || echo 409940a))
-
-failover: deps peers ## measure how long writes fail after a leader failure
-	cargo build --release --workspace --bins
-	target/release/jepsen failover --plot docs/reference/failover.svg $(JEPSEN)
-
-# In memory, because every put would wait for the disk.
-differential: deps peers ## compare the answers of etcd and Holdfast to N=100000 random requests
-	cargo build --workspace --bins
-	TMPDIR=$$(test -w /dev/shm && echo /dev/shm || echo "$${TMPDIR:-/tmp}") \
-	    $(bins)/differential --seed $(SEED) --requests $(or $(N),100000)
-	@# The table of methods and callers lists etcd's differences, and must hold on etcd 3.7 too.
-	[ ! -x target/peers/etcd ] || HOLDFAST_JEPSEN_SERVER=etcd HOLDFAST_ETCD_BIN=$(CURDIR)/target/peers/etcd \
-	    cargo test --workspace --test process access_table_holds
-
-bench: deps peers ## benchmark this build, and etcd if installed
-	cargo build --release --workspace --bins
-	target/release/bench $(BENCH)
-	$(if $(BENCH),,target/release/bench zones)
-	$(if $(BENCH),,target/release/bench workloads)
-	$(if $(BENCH),,target/release/bench kubernetes)
-
-kubernetes: deps peers ## run Kubernetes' storage tests, and API servers while members fail; skipped without Go
-	cargo build --profile $(PROFILE) --workspace --bins
-	HOLDFAST_BIN=$(bins)/holdfast OBJECTS=$(or $(OBJECTS),50000) PODS=$(or $(PODS),900) \
-	    jepsen-style-tests/compat/kubernetes.sh
