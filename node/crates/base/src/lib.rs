@@ -12,6 +12,8 @@
 //!
 //! Other code uses time, chance, threads and files only through [`rt`] and [`env`](mod@env), so the simulator can
 //! replace them. `node/clippy.toml` enforces this.
+//!
+//! This crate and `holdfast-store` are apart from the server so that their tests need only a third of it compiled.
 
 pub mod codec;
 pub mod env;
