@@ -217,9 +217,9 @@ bench: deps peers ## benchmark this build, and etcd if installed
 	$(if $(BENCH),,target/release/bench workloads)
 	$(if $(BENCH),,target/release/bench kubernetes)
 
-failover: deps peers ## measure how long writes fail after a leader failure
+failover: deps peers ## measure how long writes fail after a leader failure; the plot is target/failover.svg
 	cargo build --release --workspace --bins
-	target/release/jepsen failover --plot docs/reference/failover.svg $(JEPSEN)
+	target/release/jepsen failover --plot target/failover.svg $(JEPSEN)
 
 ##@ Documents
 .PHONY: docs examples reference site
