@@ -267,7 +267,7 @@ semver: ## check that the API of the client and proto crates is compatible with 
 # In a target folder of its own, because its programs have the same names.
 upgrade-test: test-deps ## upgrade from the build of BASELINE under load, go back, and upgrade again
 	rm -rf target/baseline/source && mkdir -p target/baseline/source
-	git archive $(or $(BASELINE),$$(git describe --tags --abbrev=0 HEAD^ 2>/dev/null || echo 77c8971)) | \
+	git archive $(or $(BASELINE),$$(git describe --tags --abbrev=0 HEAD^ 2>/dev/null || echo 53be745a)) | \
 	    tar -xm -C target/baseline/source
 	cd target/baseline/source && CARGO_TARGET_DIR=.. cargo build --locked --bin holdfast
 	cargo build $(programs)
