@@ -34,6 +34,7 @@ pub mod pem;
 #[doc(hidden)]
 pub mod pod;
 mod progress_line;
+pub mod reason;
 #[doc(hidden)]
 pub mod remedy;
 mod replication;

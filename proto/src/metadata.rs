@@ -23,6 +23,8 @@ pub const PRIORITY: &str = "holdfast-priority";
 /// Request: a linearizable read may miss the writes of this many milliseconds before it, and then needs no leader.
 pub const MAX_STALENESS_MS: &str = "holdfast-max-staleness-ms";
 
+/// Error: the [name](crate::reason::Reason::name) of its reason, if it has one.
+pub const REASON: &str = "holdfast-reason";
 /// Error: the request was rejected before it entered the log, and may succeed on another member or later.
 pub const NOT_PROPOSED: &str = "holdfast-not-proposed";
 /// Error: what Holdfast knows beyond etcd's text, which stays exact because clients compare all of it. Printable ASCII.

@@ -17,3 +17,6 @@ pub const START_REPLACES_MEMBER: &str = "no leader: data lost, replacing this me
 pub const START_NEEDS_CLUSTER: &str = "no leader: member is empty, no cluster found";
 pub const START_JOINS: &str = "no leader: waiting to join";
 pub const CLUSTER_REPLACED: &str = "no leader: cluster replaced";
+
+/// In the client's own error for a missing connection, if a login failed, so that the request was not sent.
+pub const NO_LOGIN: &str = "login failed";
