@@ -17,17 +17,13 @@ use tower::ServiceExt;
 use crate::call::Route;
 use crate::connection::connect::Channel;
 use crate::keys::range::prefix_end;
-use crate::{Client, Error, rt};
+use crate::{Client, Error, Reason, rt};
 
 /// Metadata key of the token.
 const TOKEN_METADATA_KEY: &str = "token";
 
-/// Error text of a server whose authentication is disabled.
-const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
-
-/// Error texts that call for a new token. A request rejected with one was not executed.
-const INVALID_TOKEN_ERRORS: &[&str] =
-    &["etcdserver: invalid auth token", "etcdserver: revision of auth store is old", "etcdserver: user name is empty"];
+/// Reasons that call for a new token. A request rejected for one was not executed.
+const TOKEN_REASONS: [Reason; 3] = [Reason::InvalidAuthToken, Reason::OldAuthRevision, Reason::UserEmpty];
 
 /// A user's name and password.
 #[derive(Clone, PartialEq, Eq)]
@@ -98,7 +94,7 @@ impl Identity {
                 token.set_sensitive(true);
                 TokenState::Known(token)
             }
-            Err(status) if status.message() == NOT_ENABLED => TokenState::NotNeeded,
+            Err(status) if Reason::of(&status) == Some(Reason::AuthNotEnabled) => TokenState::NotNeeded,
             Err(status) => return Err(status),
         };
         Ok(())
@@ -106,7 +102,7 @@ impl Identity {
 
     /// Whether the failure calls for a new token. The next connection fetches it.
     pub(crate) fn is_token_error(&self, text: &str) -> bool {
-        let is_old = INVALID_TOKEN_ERRORS.iter().any(|known| text.contains(known));
+        let is_old = TOKEN_REASONS.iter().any(|reason| reason.quote_in(text).is_some());
         if is_old {
             *self.token.lock() = TokenState::Unknown;
         }

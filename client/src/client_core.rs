@@ -8,6 +8,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::{ResponseHeader, StatusRequest, StatusResponse};
+use holdfast_proto::reason::{Cause, Reason};
+use holdfast_proto::status_text::NO_LOGIN;
 use parking_lot::Mutex;
 use tonic::Status;
 
@@ -17,7 +19,7 @@ use crate::call::budget::RetryBudget;
 use crate::call::idempotency::KeySource;
 use crate::call::priority::InFlightLimits;
 use crate::connection::conflict::ConflictCheck;
-use crate::connection::connect::{Connector, NO_LOGIN, not_connected};
+use crate::connection::connect::{Connector, not_connected};
 use crate::connection::discovery::Discovery;
 use crate::connection::endpoints::{Connection, Endpoint, Endpoints, TermChange};
 use crate::connection::leader_search::LeaderSearch;
@@ -209,7 +211,7 @@ impl ClientCore {
             || retry::is_size_error(status)
         {
             self.endpoints.close_breaker(slot);
-        } else if transport || !about_leadership || status.message().contains("no leader") {
+        } else if transport || !about_leadership || Cause::Error(Reason::NoLeader).is_in(status.message()) {
             slot.record_failure(status);
         }
     }

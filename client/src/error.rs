@@ -3,10 +3,10 @@
 //! The variants show whether the request was executed. Each keeps the gRPC code and the server's text, on which etcd
 //! clients match.
 
-use holdfast_proto::status_text::WAITING_STARTS;
+use holdfast_proto::reason::Reason;
 use tonic::Code;
 
-use crate::connection::connect::{NO_CONNECTION, NO_LOGIN};
+use crate::admin::advice::outage_advice;
 
 /// Why a request, a watch or a lease ended without success.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -22,7 +22,7 @@ pub enum Error {
     },
 
     /// No server accepted the request before the deadline. Nothing was changed: it is safe to repeat.
-    #[error("request not accepted, nothing changed: {message}{}", advice(.message))]
+    #[error("request not accepted, nothing changed: {message}{}", outage_advice(.message))]
     Unavailable {
         /// The gRPC code.
         code: Code,
@@ -32,7 +32,7 @@ pub enum Error {
 
     /// A scrub or an operation on the archive has started, but sent no result. It may be partly done, and is safe to
     /// repeat.
-    #[error("operation interrupted: {reason}; repeat the operation{}", advice(.reason))]
+    #[error("operation interrupted: {reason}; repeat the operation{}", outage_advice(.reason))]
     Interrupted {
         /// The text of the server, or what the client has seen.
         reason: String,
@@ -61,8 +61,8 @@ pub enum Error {
     /// The start revision of a watch was compacted. `compact_revision` is the oldest revision kept: read the range
     /// again, and watch from the revision of that read plus one.
     #[error(
-        "etcdserver: mvcc: required revision has been compacted (oldest revision kept: {compact_revision}); \
-         read the range anew and watch from there"
+        "{} (oldest revision kept: {compact_revision}); read the range anew and watch from there",
+        Reason::Compacted.text()
     )]
     Compacted {
         /// The oldest revision kept.
@@ -77,7 +77,7 @@ pub enum Error {
     },
 
     /// The lease has expired or was revoked. Keys attached to it are deleted.
-    #[error("etcdserver: requested lease not found (lease {id:016x} has expired or was revoked)")]
+    #[error("{} (lease {id:016x} has expired or was revoked)", Reason::LeaseNotFound.text())]
     LeaseGone {
         /// The lease ID.
         id: i64,
@@ -172,6 +172,13 @@ impl Error {
         }
     }
 
+    /// Why the request has failed, if the server or the transport gave a known reason. It is the same for etcd and for
+    /// every version of Holdfast. Only [`Error::execution_status`] shows whether a write was executed.
+    #[must_use]
+    pub fn reason(&self) -> Option<Reason> {
+        Reason::from_text(&self.message())
+    }
+
     /// The server's text verbatim, if there is one.
     #[must_use]
     pub fn message(&self) -> String {
@@ -185,23 +192,6 @@ impl Error {
     }
 }
 
-/// What to check after [`Error::Unavailable`]. A slow login does not prove that there is no quorum.
-fn advice(message: &str) -> &'static str {
-    if message.contains(NO_LOGIN) {
-        "; members may be busy with other logins, or have no quorum"
-    } else if WAITING_STARTS.iter().any(|cause| message.contains(cause)) {
-        "; use the endpoint of another member"
-    } else if message.contains("no leader") {
-        "; check the quorum"
-    } else if message.contains(NO_CONNECTION) {
-        "; check the endpoints and whether their members are up"
-    } else if message.contains("too many requests") {
-        "; send less, or later"
-    } else {
-        ""
-    }
-}
-
 impl From<std::io::Error> for Error {
     fn from(error: std::io::Error) -> Self {
         Self::Write(std::sync::Arc::new(error))
@@ -210,7 +200,17 @@ impl From<std::io::Error> for Error {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_proto::status_text::{NO_LOGIN, WAITING_STARTS};
+
     use super::*;
+    use crate::NO_CONNECTION;
+
+    #[test]
+    fn errors_of_watches_and_leases_have_the_reason_of_the_server() {
+        assert_eq!(Error::Compacted { compact_revision: 3 }.reason(), Some(Reason::Compacted));
+        assert_eq!(Error::LeaseGone { id: 7 }.reason(), Some(Reason::LeaseNotFound));
+        assert_eq!(Error::LeaseNotRenewed { id: 7 }.reason(), None);
+    }
 
     #[test]
     fn quorum_hint_requires_no_leader_error() {

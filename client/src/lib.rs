@@ -46,6 +46,8 @@
 //! An automatic key lasts for one call. With [`Client::with_idempotency_key`], a write can also be repeated after its
 //! deadline, or by another process.
 //!
+//! To act on one particular failure, match on [`Error::reason`], not on the text.
+//!
 //! # Deadlines, priorities and retries
 //!
 //! ```no_run
@@ -238,6 +240,8 @@ mod telemetry;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use admin::advice::operator_hint;
 pub use admin::cluster::JoinAs;
 pub use admin::diagnosis::Diagnosis;
 pub use admin::policy::{Limit, Switch, Tenant};
@@ -263,6 +267,7 @@ pub use coordination::session::Session;
 pub use error::{Error, ExecutionStatus};
 /// The generated protobuf messages.
 pub use holdfast_proto as proto;
+pub use holdfast_proto::reason::Reason;
 pub use keys::expiring::{ExpiringPut, ExpiringPutResponse};
 pub use keys::kv::{Compact, Delete, Get, Order, Put, SortBy};
 pub use keys::past::PastRange;

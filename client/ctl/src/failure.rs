@@ -3,10 +3,8 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use holdfast_client::proto::status_text::{
-    CLUSTER_REPLACED, START_JOINS, START_NEEDS_CLUSTER, START_NEEDS_REPAIR, START_NEEDS_SPACE, START_REPLACES_MEMBER,
-};
-use holdfast_client::{Code, Error};
+use holdfast_client::proto::reason::Cause;
+use holdfast_client::{Error, Reason, operator_hint};
 
 use crate::text::printable;
 
@@ -37,11 +35,6 @@ const LOST: u8 = 113;
 const BAD_ARGS: u8 = 128;
 /// Standard output was closed. The code is what a shell reports for a process killed by SIGPIPE.
 const READER_GONE: u8 = 128 + 13;
-
-/// Part of the errors of servers and of the client's own.
-const NO_LEADER: &str = "no leader";
-const NOT_PRIMARY: &str = "this cluster is not the primary";
-const SLOW: &str = "the cluster is slow or lacks a quorum; `topology` shows which voters are up";
 
 /// What to do after a failed request. `cli/advice.rs` has it for each command.
 #[derive(Clone, Copy, Debug, Default)]
@@ -189,70 +182,12 @@ fn hints(error: &Error, advice: Advice) -> Vec<&'static str> {
     if matches!(error, Error::OutcomeUnknown { .. }) && !advice.after_unknown_outcome.is_empty() {
         hints.push(advice.after_unknown_outcome);
     }
-    hints.extend(hint(error));
-    if advice.may_read_locally && [NO_LEADER, NOT_PRIMARY].iter().any(|cause| error.message().contains(cause)) {
+    hints.extend(operator_hint(error));
+    let serves_locally = [Reason::NoLeader, Reason::NotPrimary].map(Cause::Error);
+    if advice.may_read_locally && serves_locally.iter().any(|cause| cause.is_in(&error.message())) {
         hints.push("with `--consistency=s`, the command reads the state of one member, which may be outdated");
     }
     hints
-}
-
-/// For errors that an operator must resolve.
-fn hint(error: &Error) -> Option<&'static str> {
-    const UNTRUSTED_CERT: &str = "--cert is not signed by a CA in the server's --trusted-ca-file";
-    let message = error.message();
-    let known = [
-        (
-            "lacks free bytes or files",
-            "that member must write files first: use another one, enlarge its disk, or remove other files from it",
-        ),
-        (
-            "database space exceeded",
-            "`topology` shows the cause: start members that are down, free full disks, or delete keys (`du` shows the \
-             largest) and run `compaction` and `defrag`",
-        ),
-        ("required revision has been compacted", "use a newer revision; `endpoint status` shows the current one"),
-        ("corrupt cluster", "the CORRUPT alarm blocks writes: see docs/runbooks/corrupt-alarm.md"),
-        ("not enough started members", "start the member added last, or remove it, before the next change"),
-        (
-            "unhealthy cluster",
-            "start the members that are down; if a quorum is lost for good, see docs/runbooks/quorum-loss.md",
-        ),
-        ("too many requests", "send less, or later; `status` shows an overload, and `limits list` the limits"),
-        ("holdfast: switched off", "`switch list` shows who turned it off and why; `switch on` ends that"),
-        ("storage limit reached", "`limits list` shows the usage: delete keys, or raise the limit with `limits set`"),
-        (
-            "bad leader transferee",
-            "the target must be a voter that is up, has caught up and has disk space; `topology` shows which are",
-        ),
-        (NOT_PRIMARY, "use the primary's endpoints; `replication status` shows the roles"),
-        ("user name is empty", "authentication is on: use --user NAME:PASSWORD"),
-        ("UnknownIssuer", "set --cacert to the CA of the servers' certificates"),
-        ("BadSignature", "--cacert has another CA of the same name: use that of the servers' certificates"),
-        ("alert: CertificateRequired", "the server requires a client certificate: set --cert and --key"),
-        ("alert: CertificateExpired", "--cert has expired or is not valid yet: renew it, and compare the clocks"),
-        ("alert: CertificateUnknown", "the server does not allow the name in --cert; is this its peer port?"),
-        ("alert: UnknownCA", UNTRUSTED_CERT),
-        ("alert: DecryptError", UNTRUSTED_CERT),
-        ("login failed", "allow more time with --command-timeout; `topology` shows whether there is a quorum"),
-        ("waiting for bootstrap quorum", "start the other initial members, and check the network between them"),
-        (CLUSTER_REPLACED, "use the endpoints of that cluster; see docs/runbooks/cluster-replaced.md"),
-        (START_NEEDS_CLUSTER, "see docs/runbooks/waiting-to-join.md"),
-        (START_JOINS, "see docs/runbooks/waiting-to-join.md"),
-        (START_REPLACES_MEMBER, "that member rejoins by itself; see docs/runbooks/automatic-rejoin.md"),
-        (START_NEEDS_SPACE, "free space on that member; see docs/runbooks/disk-full.md"),
-        (START_NEEDS_REPAIR, "that member needs a healthy peer; see docs/runbooks/state-corrupt.md"),
-        ("member is starting", "read the log of that member, or use the endpoint of another one"),
-        (
-            NO_LEADER,
-            "a quorum of voters must be up; `topology` shows which are; if it is lost for good, see \
-             docs/runbooks/quorum-loss.md",
-        ),
-        ("request timed out", SLOW),
-        ("request timeout", SLOW),
-    ];
-    let found = known.iter().find(|(words, _)| message.contains(words)).map(|(_, hint)| *hint);
-    let unimplemented = error.code() == Some(Code::Unimplemented);
-    found.or(unimplemented.then_some("command not supported by this server: use Holdfast, or a newer version"))
 }
 
 /// Reports an invalid command line. `--help` and `--version` are not failures.
@@ -270,6 +205,7 @@ pub(crate) fn usage(error: &clap::Error) -> ExitCode {
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use holdfast_client::Code;
 
     use super::*;
     use crate::cli::Cli;

@@ -9,18 +9,17 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use holdfast_proto::pod::adapt_to_pods;
+use holdfast_proto::reason::{Cause, Reason};
 use holdfast_proto::remedy::Remedy;
-use holdfast_proto::status_text::{
-    CLUSTER_REPLACED, STALE_DISK, START_JOINS, START_NEEDS_CLUSTER, START_NEEDS_REPAIR, START_NEEDS_SPACE,
-    START_REPLACES_MEMBER, STARTING,
-};
+use holdfast_proto::status_text::{STALE_DISK, STARTING};
 use holdfast_proto::v1::{Problem, TopologyMember, TopologyRequest, TopologyResponse};
 use tonic::{Code, Status};
 
+use crate::admin::advice::{Explanation, explain_missing_answer};
 use crate::admin::topology::{
-    OTHER_CLUSTER, UNREACHABLE, best_view, cluster_found_by, cluster_of, removed, sees_working_leader, topology_at,
+    UNREACHABLE, best_view, cluster_found_by, cluster_of, removed, sees_working_leader, topology_at,
 };
-use crate::connection::connect::{NO_LOGIN, reason, url_of};
+use crate::connection::connect::{reason, url_of};
 use crate::retry::{self, FailureKind, RequestKind};
 use crate::{Client, Error, rt};
 
@@ -28,42 +27,6 @@ const TIME_MAX: Duration = Duration::from_millis(1800);
 /// For one member, with connecting and logging in.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1200);
 const PEER_WAIT_MS: u32 = 600;
-
-/// A text in the error of a connection, its meaning, and what to do.
-type Cause = (&'static str, &'static str, Remedy);
-
-/// The first match counts.
-const CAUSES: [Cause; 19] = [
-    (OTHER_CLUSTER, "from here, its client URL leads to another cluster", Remedy::OTHER_CLUSTER),
-    // Before the errors of connections, which these may quote.
-    (CLUSTER_REPLACED, "its cluster was replaced, so it serves nothing", Remedy::CLUSTER_REPLACED),
-    (START_NEEDS_CLUSTER, "it is empty, and has found no cluster", Remedy::WAITS_TO_JOIN),
-    (START_JOINS, "it waits to join", Remedy::WAITS_TO_JOIN),
-    (START_REPLACES_MEMBER, "it replaces itself", Remedy::REPLACES_ITSELF),
-    (START_NEEDS_SPACE, "its start waits for space", Remedy::DISK_FULL),
-    (START_NEEDS_REPAIR, "its start waits for a repair", Remedy::WAITS_FOR_REPAIR),
-    ("refused", "not running", Remedy::NOT_RUNNING),
-    ("alert: ", "it rejects this client's certificate", Remedy::CLIENT_CERTIFICATE),
-    ("expired", "certificate expired", Remedy::CERTIFICATE),
-    ("certificate", "its certificate is not trusted", Remedy::SERVER_CERTIFICATE),
-    ("lookup", "name lookup failed", Remedy::NAME_LOOKUP),
-    (
-        NO_LOGIN,
-        "it runs, but the login did not finish, as in an election or while a new leader waits for a lagging voter",
-        Remedy::SLOW_LOGIN,
-    ),
-    (LEARNER, "it runs, but a learner accepts no login", Remedy::LEARNER_LOGIN),
-    (JOINING, "it runs, and is catching up", Remedy::JOINING),
-    (REPLAYING, "it has restarted, and applies its log", Remedy::RESTARTED),
-    ("etcdserver:", "not ready", Remedy::NOT_READY),
-    ("no response", SILENT, Remedy::MEMBER_DOWN),
-    ("time", SILENT, Remedy::MEMBER_DOWN),
-];
-const OTHER_CAUSE: Cause = ("", "connection failed; check the address, and http or https", Remedy::CONNECTION);
-const SILENT: &str = "frozen, cut off, or its machine is down";
-const LEARNER: &str = "not supported for learner";
-const JOINING: &str = "this member is joining";
-const REPLAYING: &str = "this member is replaying";
 
 /// The result of [`Client::diagnose`].
 #[derive(Clone, Debug)]
@@ -162,7 +125,7 @@ impl Replies {
                     Problem { member_id: member.id, age_ms: reported.age_ms, ..explain(&reported.text, status) };
             }
             // Its peers advise a removal, because they do not know yet that it needs none.
-            (Some(reported), Some(status)) if is_stale && status.message().contains(START_REPLACES_MEMBER) => {
+            (Some(reported), Some(status)) if is_stale && Cause::StartReplacesMember.is_in(status.message()) => {
                 let text = format!("member has lost data: {}", member.name);
                 *reported = Problem { member_id: member.id, ..explain(&text, status) };
             }
@@ -194,24 +157,27 @@ impl Replies {
 
 /// Not a rejection, a login or a late answer, which a member that works may have too.
 fn is_connection_failure(status: &Status) -> bool {
-    let (words, cause, _) = cause_of(status);
-    retry::classify(status) != FailureKind::Rejected
-        && ![NO_LOGIN, LEARNER, JOINING, REPLAYING].contains(&words)
-        && cause != SILENT
-}
-
-fn cause_of(status: &Status) -> Cause {
-    CAUSES.into_iter().find(|(words, ..)| status.message().contains(words)).unwrap_or(OTHER_CAUSE)
+    let may_work = matches!(
+        explain_missing_answer(status).cause,
+        Some(
+            Cause::LoginUnfinished
+                | Cause::Silence
+                | Cause::Error(Reason::RejectedByLearner | Reason::MemberJoining | Reason::MemberReplaying)
+        )
+    );
+    retry::classify(status) != FailureKind::Rejected && !may_work
 }
 
 fn explain(what: &str, status: &Status) -> Problem {
-    let (_, cause, remedy) = cause_of(status);
-    let detail = if cause == SILENT { String::new() } else { format!(" ({})", reason(status)) };
-    remedy.problem(format!("{what}: {cause}{detail}"))
+    let Explanation { cause, meaning, remedy } = explain_missing_answer(status);
+    let detail = if cause == Some(Cause::Silence) { String::new() } else { format!(" ({})", reason(status)) };
+    remedy.problem(format!("{what}: {meaning}{detail}"))
 }
 
 #[cfg(test)]
 mod tests {
+    use holdfast_proto::status_text::{START_NEEDS_SPACE, START_REPLACES_MEMBER};
+
     use super::*;
     use crate::not_connected;
 
@@ -224,7 +190,7 @@ mod tests {
             ("a:1: failed to lookup address information", false),
             ("a:1: received corrupt message of type InvalidContentType", false),
         ] {
-            assert_eq!(explain("n1", &not_connected(error)).text.contains(SILENT), is_frozen, "{error}");
+            assert_eq!(explain("n1", &not_connected(error)).text.contains("frozen"), is_frozen, "{error}");
         }
     }
 

@@ -9,8 +9,9 @@
 //!
 //! Each module adds methods to [`Client`](crate::Client), and states whether they need Holdfast. Operations that stream
 //! their progress (`long_operation`) have a timeout for each message, and none for the whole. Users and roles are in
-//! `crate::auth`, with the login.
+//! `crate::auth`, with the login. `advice` has the words for what to do after a failed request.
 
+pub(crate) mod advice;
 pub(crate) mod archive;
 mod bootstrap;
 pub(crate) mod cluster;

@@ -12,13 +12,15 @@ use futures::future::join_all;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::{ResponseHeader, StatusRequest};
 use holdfast_proto::metadata::{CLUSTER_ID, MEMBERS};
+use holdfast_proto::reason::{Origin, Reason};
+use holdfast_proto::status_text::NO_LOGIN;
 use holdfast_proto::v1::topology_client::TopologyClient;
 use holdfast_proto::v1::topology_member::Role;
 use holdfast_proto::v1::{Availability, TopologyMember, TopologyRequest, TopologyResponse};
 use tonic::{Code, Status};
 
 use crate::client_core::ClientCore;
-use crate::connection::connect::{NO_LOGIN, url_of};
+use crate::connection::connect::url_of;
 use crate::connection::endpoints::Target;
 use crate::retry::{self, RequestKind};
 use crate::{Client, Error, not_connected, rt};
@@ -33,8 +35,6 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(150);
 pub(crate) const UNREACHABLE: &str = "unreachable";
 /// Health of a removed member that is still running.
 const REMOVED: &str = "removed";
-/// In the error of an advertised URL that leads elsewhere, as it may behind a tunnel.
-pub(crate) const OTHER_CLUSTER: &str = "cluster ID mismatch";
 
 impl Client {
     /// The members by zone, and whether the cluster works, now and without any one zone. Any running member answers,
@@ -113,7 +113,9 @@ pub(crate) async fn topology_at(
     let silent = |_| Status::new(Code::DeadlineExceeded, format!("no response: {endpoint}"));
     let check_cluster = |header: Option<ResponseHeader>| match (header.unwrap_or_default().cluster_id, cluster_id) {
         (found, Some(expected)) if found != expected => {
-            Err(not_connected(format_args!("{endpoint}: {OTHER_CLUSTER}: {found:x}, expected {expected:x}")))
+            // An advertised URL may lead elsewhere, for example behind a tunnel.
+            let mismatch = Reason::ClusterIdMismatch.words();
+            Err(not_connected(format_args!("{endpoint}: {mismatch}: {found:x}, expected {expected:x}")))
         }
         _ => Ok(()),
     };
@@ -164,7 +166,7 @@ pub(crate) fn cluster_found_by(rejection: &Status) -> Option<(u64, Vec<String>)>
 fn explains_more(status: &Status, known: &Status) -> bool {
     let rank = |status: &Status| match retry::classify(status) {
         retry::FailureKind::Rejected => 2,
-        _ if status.message().starts_with("etcdserver:") => 1,
+        _ if Origin::of(status.message()) == Origin::Etcd => 1,
         _ => 0,
     };
     rank(status) > rank(known)

@@ -10,7 +10,7 @@ use tonic::{Code, Response, Status};
 
 use super::overdue::Overdue;
 use super::{HasHeader, Reply, Route};
-use crate::call::idempotency::{KEYS_UNSUPPORTED, OUTCOME_FORGOTTEN, RECORDS_FULL, WriteKey, keys_unsupported};
+use crate::call::idempotency::{KeyRejection, WriteKey, keys_unsupported};
 use crate::client_core::ClientCore;
 use crate::connection::conflict::is_conflict;
 use crate::connection::connect::{Channel, is_connect_deadline_exceeded, is_not_connected};
@@ -18,7 +18,7 @@ use crate::connection::endpoints::{Endpoint, Target};
 use crate::retry::{self, Backoff, FailureKind, RequestKind};
 use crate::stats::Count;
 use crate::telemetry::RequestSpan;
-use crate::{Client, Error, Idempotency, Priority, rt};
+use crate::{Client, Error, Idempotency, Priority, Reason, rt};
 
 /// Longest backoff between two attempts of one request.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -224,11 +224,10 @@ where
 
     /// Updates the request after a failure. Returns whether it may be repeated.
     fn prepare_retry(&mut self, slot: Arc<Endpoint>, failure: &Status) -> bool {
-        let (text, kind) = (failure.message(), retry::classify(failure));
-        if [KEYS_UNSUPPORTED, OUTCOME_FORGOTTEN, RECORDS_FULL].iter().any(|start| text.starts_with(start)) {
-            return self.drop_rejected_key(text) && self.count_renewal();
+        if let Some(rejection) = KeyRejection::of(failure) {
+            return self.drop_rejected_key(rejection) && self.count_renewal();
         }
-        if self.core.is_token_error(text) {
+        if self.core.is_token_error(failure.message()) {
             return self.count_renewal();
         }
         if retry::is_size_error(failure) || is_conflict(failure) {
@@ -238,6 +237,7 @@ where
             // The next cluster may need a token of its own.
             (self.not_primary, self.renewals) = (Some(failure.clone()), 0);
         }
+        let kind = retry::classify(failure);
         let is_write = self.route.request_kind == RequestKind::Write;
         let is_in_doubt = kind == FailureKind::MaybeExecuted;
         // A write that was not executed stays with the leader: any other member would forward it there.
@@ -259,14 +259,14 @@ where
     }
 
     /// Handles a key that the cluster cannot use. Returns whether the write may be sent with another key, or none.
-    fn drop_rejected_key(&mut self, text: &str) -> bool {
+    fn drop_rejected_key(&mut self, rejection: KeyRejection) -> bool {
         let Some(key) = self.key.take() else { return false };
-        if text.starts_with(KEYS_UNSUPPORTED) {
+        if rejection == KeyRejection::Unsupported {
             self.core.discovery.forget();
             self.core.keys.suspend();
         }
-        self.is_key_unsupported |= !text.starts_with(OUTCOME_FORGOTTEN);
-        if !text.starts_with(RECORDS_FULL) {
+        self.is_key_unsupported |= rejection != KeyRejection::OutcomeForgotten;
+        if rejection != KeyRejection::RecordsFull {
             self.core.keys.end_session(&key);
         }
         key.is_automatic() && self.doubt.is_none()
@@ -280,7 +280,7 @@ where
     /// Waits for the backoff and for the retry budget. False if the time runs out.
     async fn wait_for_retry(&mut self, failure: &Status) -> bool {
         // No sign of overload, and it happens only once in a request.
-        if failure.message().starts_with(KEYS_UNSUPPORTED) {
+        if KeyRejection::of(failure) == Some(KeyRejection::Unsupported) {
             return true;
         }
         let (earliest, latest) = (rt::Instant::now() + retry::retry_after(failure), self.latest_start());
@@ -320,7 +320,9 @@ where
             && !retry::is_server_text(message)
         {
             message.push_str(&self.core.missing_leader_since(self.begun));
-            if let Some(rejection) = self.not_primary.as_ref().filter(|_| !message.contains(retry::NOT_PRIMARY)) {
+            if let Some(rejection) =
+                self.not_primary.as_ref().filter(|_| Reason::NotPrimary.quote_in(message).is_none())
+            {
                 *message = format!("{}; then: {message}", rejection.message());
             }
         }

@@ -27,7 +27,7 @@ use crate::call::HasHeader;
 use crate::client::RequestSettings;
 use crate::keys::txn;
 use crate::retry::RequestKind;
-use crate::{Client, Error, rt};
+use crate::{Client, Error, Reason, rt};
 
 /// A session without a successful write for this long is replaced. Rejected writes do not renew it on the server.
 const SESSION_IDLE_MAX: Duration = Duration::from_secs(5 * 60);
@@ -36,18 +36,31 @@ const REPEAT_TIME_MAX: Duration = Duration::from_secs(10 * 60);
 /// How long writes carry no automatic key after the cluster has rejected one. Each rejection costs a round trip.
 const SUSPENSION: Duration = Duration::from_secs(1);
 
-/// Start of the error text of a cluster that is below the feature level, or that follows the source of a migration. The
-/// attempt was not executed.
-pub(crate) const KEYS_UNSUPPORTED: &str = "holdfast: idempotency keys need ";
-/// Start of the error text for an unknown session or number. The attempt was not executed.
-pub(crate) const OUTCOME_FORGOTTEN: &str = "holdfast: outcome no longer known";
-/// Start of the error text of a cluster without space for another outcome. The attempt was not executed.
-pub(crate) const RECORDS_FULL: &str = "holdfast: too many idempotency records";
+/// Why a cluster cannot use an idempotency key. The attempt was not executed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyRejection {
+    /// The cluster is below the feature level, or follows the source of a migration.
+    Unsupported,
+    /// The session or the number is unknown.
+    OutcomeForgotten,
+    /// The cluster has no space for another outcome.
+    RecordsFull,
+}
+
+impl KeyRejection {
+    pub(crate) fn of(failure: &Status) -> Option<Self> {
+        match Reason::of(failure)? {
+            Reason::KeysNeedUpgrade | Reason::KeysNeedCutover => Some(Self::Unsupported),
+            Reason::OutcomeNoLongerKnown => Some(Self::OutcomeForgotten),
+            Reason::RecordsFull => Some(Self::RecordsFull),
+            _ => None,
+        }
+    }
+}
 
 pub(crate) fn keys_unsupported() -> Status {
-    Status::failed_precondition(format!(
-        "{KEYS_UNSUPPORTED}feature level {IDEMPOTENCY_FEATURE_LEVEL}; the write was not sent"
-    ))
+    let text = Reason::KeysNeedUpgrade.text();
+    Status::failed_precondition(format!("{text} {IDEMPOTENCY_FEATURE_LEVEL}; the write was not sent"))
 }
 
 /// Whether writes carry idempotency keys by themselves.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use holdfast_proto::metadata::DETAIL;
+use holdfast_proto::reason::Reason;
 use tonic::{Code, Status};
 use tower::ServiceExt;
 
@@ -28,10 +29,7 @@ pub type Channel = tower::util::BoxCloneSyncService<
 
 /// Error text of a request that was never sent. The text is etcd's, because etcd clients match on it. A Holdfast member
 /// that cannot serve also sends it, but only to etcd's Go client.
-pub const NO_CONNECTION: &str = "there is no connection available";
-
-/// Follows [`NO_CONNECTION`] if a login failed, so that the request was not sent.
-pub(crate) const NO_LOGIN: &str = "login failed";
+pub const NO_CONNECTION: &str = Reason::NoConnection.text();
 
 /// Makes connections.
 ///
@@ -54,21 +52,18 @@ pub(crate) fn reason(status: &Status) -> &str {
     status.message().trim_start_matches(NO_CONNECTION).trim_start_matches(": ")
 }
 
-/// Text of [`connect_deadline_exceeded`] after [`NO_CONNECTION`].
-const CONNECT_DEADLINE_EXCEEDED: &str = ": no time left to reach ";
-
 /// The status of a request whose deadline passed before it had a connection.
 pub(crate) fn connect_deadline_exceeded(address: &str) -> Status {
-    Status::new(Code::Unavailable, format!("{NO_CONNECTION}{CONNECT_DEADLINE_EXCEEDED}{address}"))
+    Status::new(Code::Unavailable, format!("{}{address}", Reason::NoTimeToConnect.text()))
 }
 
 /// Whether the request failed for lack of a connection.
 pub(crate) fn is_not_connected(status: &Status) -> bool {
-    status.message().starts_with(NO_CONNECTION)
+    matches!(Reason::of(status), Some(Reason::NoConnection | Reason::NoTimeToConnect))
 }
 
 pub(crate) fn is_connect_deadline_exceeded(status: &Status) -> bool {
-    status.message().strip_prefix(NO_CONNECTION).is_some_and(|reason| reason.starts_with(CONNECT_DEADLINE_EXCEEDED))
+    Reason::of(status) == Some(Reason::NoTimeToConnect)
 }
 
 /// HTTP/2 over TCP or a Unix socket, with TLS for `https` and `unixs` addresses.

@@ -11,7 +11,7 @@ use tonic::Code;
 
 use crate::coordination::key_monitor::KeyMonitor;
 use crate::coordination::lock_queue::{self, QueuedKey, SessionOwner, queue_prefix, require_queue_key};
-use crate::{Client, Compare, Error, Guard, GuardedClient, Priority, Put, Session, Txn, Update, Watch};
+use crate::{Client, Compare, Error, Guard, GuardedClient, Priority, Put, Reason, Session, Txn, Update, Watch};
 
 /// A leadership. Dropping it resigns, in the background. The notes on pauses at [`Lock`](crate::Lock) apply here too.
 #[derive(Debug)]
@@ -95,7 +95,7 @@ async fn proclaim(candidate: &QueuedKey, value: Vec<u8>) -> Result<(), Error> {
     if txn.with(session.client()).await?.succeeded {
         return Ok(());
     }
-    Err(Error::Rejected { code: Code::FailedPrecondition, message: "election: not leader".to_owned() })
+    Err(Error::Rejected { code: Code::FailedPrecondition, message: Reason::NotElectionLeader.text().to_owned() })
 }
 
 impl Leadership {

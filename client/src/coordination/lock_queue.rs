@@ -17,6 +17,7 @@ use futures::{FutureExt as _, StreamExt};
 use holdfast_proto::etcdserverpb::response_op::Response;
 use holdfast_proto::etcdserverpb::{RangeResponse, ResponseHeader, TxnResponse};
 use holdfast_proto::mvccpb::KeyValue;
+use holdfast_proto::reason::Cause;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
@@ -372,7 +373,7 @@ impl QueuedKey {
 /// A waiter needs no history: it can read the queue again, and watch from there.
 fn unless_history_is_off(error: Error) -> Result<(), Error> {
     match error {
-        Error::WatchCanceled { reason } if reason.contains("switched off: watch-history") => Ok(()),
+        Error::WatchCanceled { reason } if Cause::WatchHistorySwitch.is_in(&reason) => Ok(()),
         error => Err(error),
     }
 }

@@ -9,10 +9,9 @@ use futures::future::BoxFuture;
 use holdfast_proto::etcdserverpb::{PutRequest, PutResponse};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
-use tonic::Code;
 
 use crate::client::RequestSettings;
-use crate::{AttachedKeys, Client, Error, ExecutionStatus, Put};
+use crate::{AttachedKeys, Client, Error, ExecutionStatus, Put, Reason};
 
 /// Short, because the caller waits for the error of its put, and the lease also ends by itself.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -124,7 +123,7 @@ async fn grant(client: &Client, id: i64, ttl_s: i64) -> Result<GrantedLease, Err
 /// Grants the lease `id`, or uses the one that an earlier call has granted.
 async fn grant_once(client: &Client, id: i64, ttl_s: i64) -> Result<GrantedLease, Error> {
     match grant(client, id, ttl_s).await {
-        Err(Error::Rejected { code: Code::FailedPrecondition, message }) if message.contains("already exists") => {}
+        Err(error @ Error::Rejected { .. }) if error.reason() == Some(Reason::LeaseExists) => {}
         granted => return granted,
     }
     let earlier = client.lease_time_to_live(id, AttachedKeys::List).await?;

@@ -3,6 +3,7 @@
 use holdfast_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use holdfast_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use holdfast_proto::mvccpb::KeyValue;
+use holdfast_proto::reason::Reason;
 use holdfast_proto::v1::backup_update::Update;
 use holdfast_proto::v1::{BackupProgress, ReadArchivedKeysRequest, RestoreTarget};
 use tonic::Code;
@@ -35,7 +36,7 @@ impl Get<Client> {
     ) -> Result<PastRange, Error> {
         let reason = match self.client.revision_of(target).await {
             Ok(revision) => match self.clone().revision(revision).await {
-                Err(Error::Rejected { code: Code::OutOfRange, message }) if message.contains("compacted") => {
+                Err(error @ Error::Rejected { .. }) if error.reason() == Some(Reason::Compacted) => {
                     format!("revision {revision} is compacted")
                 }
                 read => return read.map(|response| PastRange { response, ..PastRange::default() }),

@@ -10,8 +10,7 @@ use tonic::Code;
 
 use super::store::{Record, Store};
 use super::{DeadLetter, OutboxError, OutboxState, Write, now_unix_ms};
-use crate::call::idempotency::{KEYS_UNSUPPORTED, RECORDS_FULL};
-use crate::{Client, Delete, Error, ExecutionStatus, Put, Txn, rt};
+use crate::{Client, Delete, Error, ExecutionStatus, Put, Reason, Txn, rt};
 
 const KEY_TTL: Duration = Duration::from_secs(IDEMPOTENCY_TTL_S_MAX as u64);
 /// How long a write with an unknown outcome is repeated. The last hour of its key is a margin for clocks and delays.
@@ -21,18 +20,19 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a failed attempt keeps its slot. Limits the load of many writes that all fail at once.
 const FAILURE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Texts of rejections that are not about the write itself, and may pass.
-const TEMPORARY_REJECTIONS: &[&str] = &[
-    KEYS_UNSUPPORTED,
-    "holdfast: switched off",
-    "holdfast: storage limit reached",
-    RECORDS_FULL,
-    "etcdserver: mvcc: database space exceeded",
-    "etcdserver: corrupt cluster",
-    "etcdserver: authentication failed",
-    "etcdserver: authentication is not enabled",
-    "etcdserver: revision of auth store is old",
-    "etcdserver: user name is empty",
+/// Rejections that are not about the write itself, and may pass.
+const TEMPORARY_REJECTIONS: &[Reason] = &[
+    Reason::KeysNeedUpgrade,
+    Reason::KeysNeedCutover,
+    Reason::SwitchedOff,
+    Reason::StorageLimit,
+    Reason::RecordsFull,
+    Reason::NoSpace,
+    Reason::Corrupt,
+    Reason::AuthFailed,
+    Reason::AuthNotEnabled,
+    Reason::OldAuthRevision,
+    Reason::UserEmpty,
 ];
 
 /// Why an attempt has left the write pending.
@@ -129,7 +129,7 @@ pub(super) fn permanent_rejection(error: &Error) -> Option<DeadLetter> {
     let message = error.message();
     let is_temporary = matches!(error, Error::Unavailable { .. })
         || matches!(error.code(), Some(Code::Unauthenticated | Code::DataLoss | Code::Internal))
-        || TEMPORARY_REJECTIONS.iter().any(|text| message.starts_with(text));
+        || error.reason().is_some_and(|reason| TEMPORARY_REJECTIONS.contains(&reason));
     (!is_temporary).then(|| DeadLetter::Rejected { code: error.code().unwrap_or(Code::InvalidArgument), message })
 }
 

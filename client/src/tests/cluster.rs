@@ -287,7 +287,10 @@ impl State {
         let (member, header) = (arrival.member, self.header(arrival.member, self.revision));
         let is_served = ["Status", "Describe", "Watch", "MemberList"].contains(&arrival.method.as_str());
         if let Some(code) = self.role.rejection.filter(|_| !is_served && !arrival.is_serializable()) {
-            return Err(crate::retry::not_sent(code, format!("{}: use http://primary", crate::retry::NOT_PRIMARY)));
+            return Err(crate::retry::not_sent(
+                code,
+                format!("{}: use http://primary", crate::Reason::NotPrimary.text()),
+            ));
         }
         Ok(match arrival.method.as_str() {
             "Watch" => self.watch(arrival),

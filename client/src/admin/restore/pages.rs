@@ -13,7 +13,7 @@ use super::{PrefixRestore, RestoreEvent};
 use crate::admin::archive::{Updates, explain};
 use crate::admin::long_operation::interrupted;
 use crate::keys::range::make_prefix;
-use crate::{Client, Error};
+use crate::{Client, Error, Reason};
 
 /// Few, because each value may have megabytes.
 const PAGE_KEYS: i64 = 128;
@@ -163,7 +163,7 @@ impl Pages {
             Source::Archive(..) => return self.read_archive(on_event).await.map(drop),
         };
         match self.read_cluster(revision).await {
-            Err(Error::Rejected { code: Code::OutOfRange, message }) if message.contains("compacted") => {}
+            Err(error @ Error::Rejected { .. }) if error.reason() == Some(Reason::Compacted) => {}
             read => return read.map(drop),
         }
         if matches!(self.source, Source::Present(_)) {

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use holdfast_proto::etcdserverpb::response_op::Response;
 use holdfast_proto::etcdserverpb::{ResponseOp, TxnResponse};
+use holdfast_proto::reason::Cause;
 use tonic::Code;
 
 use super::{KeyDifference, KeyOutcome};
@@ -151,8 +152,7 @@ impl<'a, F: FnMut(&KeyDifference, KeyOutcome)> Writer<'a, F> {
 
 /// Whether a smaller transaction may be accepted.
 pub(super) fn is_too_large(error: &Error) -> bool {
-    let message = error.message();
-    ["too large", "too many operations", "larger than max"].iter().any(|text| message.contains(text))
+    Cause::TooLarge.is_in(&error.message())
 }
 
 /// The value and the lease to write; `None` for a deletion.

@@ -20,10 +20,11 @@
 use std::time::Duration;
 
 pub use holdfast_proto::metadata::{NOT_PROPOSED, RETRY_AFTER_MS};
+use holdfast_proto::reason::{Cause, Origin, Reason, was_never_sent};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-use crate::connection::connect::{NO_CONNECTION, NO_LOGIN, is_not_connected, not_connected};
+use crate::connection::connect::{is_not_connected, not_connected};
 use crate::{Error, rt};
 
 /// Upper limit for the server's hint.
@@ -49,51 +50,35 @@ pub enum FailureKind {
     MaybeExecuted,
 }
 
-pub(crate) const OVERLOADED: &str = "etcdserver: too many requests";
-
-/// Of a secondary, or of a cluster that is demoted or superseded.
-pub(crate) const NOT_PRIMARY: &str = "holdfast: this cluster is not the primary";
-
-/// Of a server that did not decode the request. This client's library has another text.
-const REQUEST_TOO_LARGE: &str = "grpc: received message larger than max";
-
-/// Error texts of rejections that last until an operator acts, even if the status has [`NOT_PROPOSED`].
-const FINAL: &[&str] = &["holdfast: switched off", "holdfast: storage limit reached", REQUEST_TOO_LARGE];
-
-/// Error texts of servers that had not proposed the request. All concern leadership or load.
-const NOT_EXECUTED: &[&str] = &[
-    NO_CONNECTION,
-    "there is no address available",
-    "etcdserver: no leader",
-    "etcdserver: not leader",
-    "etcdserver: not primary",
-    OVERLOADED,
-    "lease: not a primary lessor",
-    "etcdserver: rpc not supported for learner",
-    // The generated client's text when the channel did not accept the request.
-    "Service was not ready",
-];
-
-/// Error texts, with any code, of servers that stopped waiting for a proposal which may still be committed.
-const MAYBE_EXECUTED: &[&str] = &[
-    "etcdserver: request timed out",
-    "etcdserver: leader changed",
-    "etcdserver: server stopped",
-    "etcdserver: request cancelled",
-];
-
-/// hyper's text for a request that was still waiting for a connection when that closed. A request that was sent fails
-/// with another text.
-const NEVER_SENT: &str = "operation was canceled";
-
-/// Whether the local HTTP/2 library returned the request unsent. A status from a server has no source.
-fn was_never_sent(status: &Status) -> bool {
-    status.message() == NEVER_SENT && std::error::Error::source(status).is_some()
+/// What a reason proves, whatever the code is. `None` if that depends on the status.
+fn proof_of(reason: Reason) -> Option<FailureKind> {
+    match reason {
+        // These last until an operator acts, or the server did not decode the request.
+        Reason::SwitchedOff | Reason::StorageLimit | Reason::MessageTooLarge => Some(FailureKind::Rejected),
+        // The request was not sent.
+        Reason::NoConnection | Reason::NoTimeToConnect | Reason::NoAddress | Reason::ChannelNotReady => {
+            Some(FailureKind::NotExecuted)
+        }
+        // The server has not proposed the request, because of leadership or load.
+        Reason::NoLeader
+        | Reason::NotLeader
+        | Reason::EtcdNotPrimary
+        | Reason::NotPrimaryLessor
+        | Reason::RejectedByLearner
+        | Reason::TooManyRequests => Some(FailureKind::NotExecuted),
+        // The server has stopped waiting for a proposal that may still be committed.
+        Reason::TimedOut
+        | Reason::OutcomeUnknown
+        | Reason::LeaderChanged
+        | Reason::Stopped
+        | Reason::RequestCanceled => Some(FailureKind::MaybeExecuted),
+        _ => None,
+    }
 }
 
 /// Whether the attempt cost no server anything. A failed login or probe did.
 pub(crate) fn is_unsent(status: &Status) -> bool {
-    let has_cost = status.message().contains(NO_LOGIN) || status.metadata().contains_key(PROBE_SENT);
+    let has_cost = Cause::LoginUnfinished.is_in(status.message()) || status.metadata().contains_key(PROBE_SENT);
     was_never_sent(status) || is_not_connected(status) && !has_cost
 }
 
@@ -111,13 +96,13 @@ pub(crate) fn after_failed_probe(failure: &Status) -> Status {
 
 /// Whether a server rejected the request because of load.
 pub(crate) fn is_overload(status: &Status) -> bool {
-    status.message().starts_with(OVERLOADED)
+    Reason::of(status) == Some(Reason::TooManyRequests)
 }
 
 /// Whether only the primary serves the request, and this cluster is not the primary.
 #[must_use]
 pub fn is_not_primary(status: &Status) -> bool {
-    status.message().starts_with(NOT_PRIMARY)
+    Reason::of(status) == Some(Reason::NotPrimary)
 }
 
 /// Whether the time of the attempt has run out, here or on the server.
@@ -127,7 +112,7 @@ pub(crate) fn is_timeout(status: &Status) -> bool {
 
 /// Whether the response exceeds a limit of gRPC. The endpoint works, and a repetition fails too.
 pub(crate) fn is_size_error(status: &Status) -> bool {
-    status.message().contains("message length too large")
+    Cause::MessageOverLimit.is_in(status.message())
 }
 
 /// The status of a request that the client did not send.
@@ -140,24 +125,25 @@ pub(crate) fn not_sent(code: Code, message: impl Into<String>) -> Status {
 /// Classifies a failure.
 #[must_use]
 pub fn classify(status: &Status) -> FailureKind {
-    let text = status.message();
     if was_never_sent(status) {
         return FailureKind::NotExecuted;
     }
+    let reason = Reason::of(status);
+    let proof = reason.and_then(proof_of);
     // The code is `Unavailable` while a switch may be under way.
-    let is_secondary = is_not_primary(status) && status.code() == Code::FailedPrecondition;
-    if is_secondary || FINAL.iter().any(|known| text.starts_with(known)) {
+    let is_secondary = reason == Some(Reason::NotPrimary) && status.code() == Code::FailedPrecondition;
+    if is_secondary || proof == Some(FailureKind::Rejected) {
         return FailureKind::Rejected;
     }
-    if status.metadata().contains_key(NOT_PROPOSED) || NOT_EXECUTED.iter().any(|known| text.starts_with(known)) {
+    if status.metadata().contains_key(NOT_PROPOSED) {
         return FailureKind::NotExecuted;
     }
-    if MAYBE_EXECUTED.iter().any(|known| text.starts_with(known)) {
-        return FailureKind::MaybeExecuted;
+    if let Some(kind) = proof {
+        return kind;
     }
     match status.code() {
-        // Any other unknown text with this code proves nothing; this one is a rejected membership change.
-        Code::Unavailable if text == "etcdserver: unhealthy cluster" => FailureKind::Rejected,
+        // A rejected membership change. Any other failure with this code proves nothing.
+        Code::Unavailable if reason == Some(Reason::UnhealthyCluster) => FailureKind::Rejected,
         Code::InvalidArgument
         | Code::NotFound
         | Code::AlreadyExists
@@ -168,7 +154,7 @@ pub fn classify(status: &Status) -> FailureKind {
         // Client libraries use these codes too, for example for a response too large to decode after the request was
         // executed. So only a server's own text counts as an answer.
         Code::OutOfRange | Code::ResourceExhausted | Code::DataLoss | Code::Unknown | Code::Internal
-            if is_server_text(text) =>
+            if is_server_text(status.message()) =>
         {
             FailureKind::Rejected
         }
@@ -186,9 +172,7 @@ pub fn is_transport_error(status: &Status) -> bool {
 /// Whether the failure shows that the known leader may have changed.
 #[must_use]
 pub fn is_leadership_error(status: &Status) -> bool {
-    ["no leader", "not leader", "leader changed", "not primary", "primary lessor", "leader failure"]
-        .iter()
-        .any(|words| status.message().contains(words))
+    Cause::LeaderMayHaveChanged.is_in(status.message())
 }
 
 /// The error for a request that is not repeated.
@@ -216,9 +200,7 @@ pub fn can_retry(request: RequestKind, kind: FailureKind) -> bool {
 
 /// Whether a server sent the text, not the local library.
 pub(crate) fn is_server_text(text: &str) -> bool {
-    ["etcdserver:", "etcdserver/", "holdfast:", "auth:", "mvcc:", "lease:", "election:", "mutex:", "\"leader\" field"]
-        .iter()
-        .any(|prefix| text.starts_with(prefix))
+    matches!(Origin::of(text), Origin::Holdfast | Origin::Etcd | Origin::EtcdPackage)
 }
 
 /// Exponential backoff with full jitter, so that clients which failed together do not retry together.

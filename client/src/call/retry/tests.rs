@@ -10,6 +10,7 @@ const TABLE: &[(Code, &str, FailureKind)] = &[
         "there is no connection available: transport error: tcp connect error",
         FailureKind::NotExecuted,
     ),
+    (Code::Unavailable, "there is no connection available: no time left to reach a:1", FailureKind::NotExecuted),
     (Code::Unavailable, "there is no address available", FailureKind::NotExecuted),
     (Code::Unknown, "Service was not ready: transport error", FailureKind::NotExecuted),
     // Rejected before it was proposed.
@@ -60,6 +61,21 @@ const TABLE: &[(Code, &str, FailureKind)] = &[
 fn known_errors_are_classified() {
     for &(code, text, kind) in TABLE {
         assert_eq!(classify(&Status::new(code, text)), kind, "{code:?} {text:?}");
+    }
+}
+
+#[test]
+fn reason_in_the_metadata_proves_the_same_as_the_text() {
+    for &(code, text, kind) in TABLE {
+        let Some(reason) = Reason::from_text(text) else { continue };
+        assert_eq!(classify(&reason.attach_to(Status::new(code, text))), kind, "{code:?} {text:?}");
+    }
+}
+
+#[test]
+fn lasting_rejection_is_final_although_it_was_not_proposed() {
+    for text in ["holdfast: switched off: writes", "holdfast: storage limit reached: 10 keys"] {
+        assert_eq!(classify(&not_sent(Code::FailedPrecondition, text)), FailureKind::Rejected, "{text:?}");
     }
 }
 

@@ -27,6 +27,7 @@ use holdfast_proto::etcdserverpb::{
     ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use holdfast_proto::mvccpb::Event;
+use holdfast_proto::reason::Reason;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -310,8 +311,8 @@ impl Driver {
                 self.has_new_token = true;
                 return Err(self.handle_failure(Status::unavailable(reason)).await);
             }
-            Step::End(Error::WatchCanceled { reason }) if reason.contains(retry::NOT_PRIMARY) => {
-                let text = &reason[reason.find(retry::NOT_PRIMARY).unwrap_or(0)..];
+            Step::End(Error::WatchCanceled { reason }) if Reason::NotPrimary.quote_in(&reason).is_some() => {
+                let text = Reason::NotPrimary.quote_in(&reason).unwrap_or_default();
                 return Err(self.handle_failure(Status::failed_precondition(text)).await);
             }
             Step::End(error) => {

@@ -2,10 +2,10 @@
 
 use holdfast_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use holdfast_proto::mvccpb::Event;
+use holdfast_proto::reason::{Cause, Reason};
 
 use super::Update;
 use crate::Error;
-use crate::retry::OVERLOADED;
 
 /// The watch ID of progress responses that cover all watches of a stream.
 const BROADCAST_WATCH_ID: i64 = -1;
@@ -98,12 +98,12 @@ fn canceled(response: &WatchResponse) -> Step {
     if response.compact_revision > 0 {
         return Step::End(Error::Compacted { compact_revision: response.compact_revision });
     }
-    if let Some(start) = reason.find(OVERLOADED) {
+    if let Some(overload) = Reason::TooManyRequests.quote_in(reason) {
         // Without the code in front, so that it counts as overload and not as a failure of the endpoint.
-        return Step::Reopen(reason[start..].to_owned());
+        return Step::Reopen(overload.to_owned());
     }
-    let passing = ["no leader", "server stopped", "leader changed"].iter().any(|words| reason.contains(words));
-    if passing || reason.is_empty() {
+    let passing = [Reason::NoLeader, Reason::Stopped, Reason::LeaderChanged].map(Cause::Error);
+    if passing.iter().any(|cause| cause.is_in(reason)) || reason.is_empty() {
         return Step::Reopen(if reason.is_empty() { "canceled without a reason".into() } else { reason.clone() });
     }
     Step::End(Error::WatchCanceled { reason: reason.clone() })

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 
 use clap::Args;
+use holdfast_client::proto::reason::Cause;
 use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::{DiffRequest, FindRevisionRequest, HistoryStart, KeyChange, RestorableRange};
 use holdfast_client::{Client, Code, Error};
@@ -100,7 +101,7 @@ async fn resolve_period(client: &Client, args: &DiffArgs) -> Result<(RevisionOrT
 
 /// If the period begins before the cluster's history, adds where that begins and what reads the archive.
 async fn explain(client: &Client, args: &DiffArgs, error: Error) -> Failure {
-    if error.code() != Some(Code::OutOfRange) || error.message().contains("future") {
+    if error.code() != Some(Code::OutOfRange) || Cause::InFuture.is_in(&error.message()) {
         return error.into();
     }
     let Ok(status) = client.backup_status().await else { return error.into() };

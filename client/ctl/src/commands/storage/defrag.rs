@@ -1,5 +1,7 @@
 //! `defrag`: returns free space of members to the file system.
 
+use holdfast_client::Reason;
+
 use crate::failure::{Failure, warn};
 use crate::output;
 use crate::session::Session;
@@ -17,7 +19,7 @@ pub(crate) async fn defrag(session: &Session, args: ClusterArgs) -> Result<(), F
             Ok(_) => output::line(&format!("Finished defragmenting etcd member[{endpoint}]"))?,
             Err(error) => {
                 warn(&format!("Failed to defragment etcd member[{endpoint}] ({error})"));
-                if error.message().contains("database space exceeded") {
+                if error.reason() == Some(Reason::NoSpace) {
                     warn("Hint: defrag writes new files first; enlarge that disk, or remove other files from it");
                 }
                 failed = Err(Failure::error("defragmentation incomplete: some members failed"));

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use clap::{Args, Subcommand, ValueEnum};
 use holdfast_client::proto::parse_size;
 use holdfast_client::proto::v1::{self, LimitStatus, PolicyResponse};
-use holdfast_client::{Error, Limit, Switch, Tenant};
+use holdfast_client::{Error, Limit, Reason, Switch, Tenant};
 use rustix::process::getuid;
 
 use self::output::{Limits, Switches};
@@ -206,7 +206,7 @@ pub(crate) async fn switch(session: &Session, command: SwitchCommand) -> Result<
 /// Not an error: the user may be added later, or be the name in a client certificate.
 async fn warn_of_unknown_user(session: &Session, tenant: &Tenant) {
     if let Tenant::User(user) = tenant
-        && session.client.user_get(user).await.is_err_and(|error| error.message().contains("user name not found"))
+        && session.client.user_get(user).await.is_err_and(|error| error.reason() == Some(Reason::UserNotFound))
     {
         warn(&format!("Warning: no such user: {user}; see `user list`"));
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use futures::future::join_all;
 use holdfast_client::proto::etcdserverpb::{ResponseHeader, StatusResponse};
-use holdfast_client::{Client, Code, Error};
+use holdfast_client::{Client, Code, Error, Reason};
 
 use self::output::{EndpointHash, EndpointHealth, EndpointStatus};
 use crate::failure::{Failure, warn};
@@ -15,9 +15,6 @@ use crate::flags::point::RevisionOrTime;
 use crate::output::go;
 use crate::session::Session;
 use crate::session::endpoints::{ClusterArgs, Endpoints, NO_CLIENT_URL};
-
-/// The error for requests without login if authentication is on.
-const USER_EMPTY: &str = "etcdserver: user name is empty";
 
 #[derive(Debug, Args)]
 pub(crate) struct EndpointArgs {
@@ -92,7 +89,10 @@ async fn health(session: &Session, endpoints: &Endpoints) -> Result<(), Failure>
         let error = match proven.await {
             Ok(()) => None,
             Err(Error::Rejected { code: Code::PermissionDenied, .. }) => None,
-            Err(Error::Rejected { message, .. }) if message == USER_EMPTY => no_leader_error(&client, endpoint).await,
+            // Authentication is on, and the request has no login.
+            Err(error @ Error::Rejected { .. }) if error.reason() == Some(Reason::UserEmpty) => {
+                no_leader_error(&client, endpoint).await
+            }
             Err(error) => Some(error.to_string()),
         };
         EndpointHealth { endpoint: endpoint.clone(), took: go::duration(begun.elapsed()), error: error.or(alarms) }
@@ -120,7 +120,7 @@ fn active_alarms(status: &StatusResponse) -> Option<String> {
 async fn no_leader_error(client: &Client, endpoint: &str) -> Option<String> {
     match client.status(endpoint).await {
         Ok(status) if status.leader != 0 => None,
-        Ok(_) => Some("etcdserver: no leader".to_owned()),
+        Ok(_) => Some(Reason::NoLeader.text().to_owned()),
         Err(error) => Some(error.to_string()),
     }
 }

@@ -9,8 +9,9 @@
 use std::time::Duration;
 
 use clap::Args;
-use holdfast_client::JoinAs;
+use holdfast_client::proto::reason::Cause;
 use holdfast_client::proto::v1::replication_status::Role;
+use holdfast_client::{JoinAs, Reason};
 use serde_json::{Value, json};
 
 use super::api::{Api, text};
@@ -115,7 +116,7 @@ async fn run_rounds(
 }
 
 fn with_advice(reason: &str) -> String {
-    let is_about_login = ["authentication failed", "user name is empty"].iter().any(|words| reason.contains(words));
+    let is_about_login = [Reason::AuthFailed, Reason::UserEmpty].into_iter().any(|it| Cause::Error(it).is_in(reason));
     let advice = "; set auth.enabled, and auth.existingSecret with the password that root has in this cluster's data";
     format!("{reason}{}", if is_about_login { advice } else { "" })
 }

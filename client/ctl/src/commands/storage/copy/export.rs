@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _, Per
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use holdfast_client::proto::reason::Cause;
 use holdfast_client::proto::v1::RestoreTarget;
 use holdfast_client::{Client, RestoreEvent};
 use rustix::fs::{FlockOperation, flock};
@@ -124,8 +125,7 @@ impl Exporter<'_> {
         match &exported {
             Ok(()) if metadata.is_file() => file.sync_all().map_err(cannot_write)?,
             Err(failure) if self.written.origin.is_some() => {
-                let is_compacted = failure.message().contains("is compacted");
-                let advice = if is_compacted {
+                let advice = if Cause::HistoryLost.is_in(failure.message()) {
                     "If the archive stays unusable, remove it, and export anew"
                 } else {
                     "--resume continues it"

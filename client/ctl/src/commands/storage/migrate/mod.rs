@@ -18,8 +18,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use holdfast_client::proto::ProgressLine;
+use holdfast_client::proto::reason::Cause;
 use holdfast_client::proto::v1::{MigrationPhase, MigrationStatus};
-use holdfast_client::{Client, Error};
+use holdfast_client::{Client, Error, Reason};
 
 use self::output::{Outcome, Report, next_steps};
 use super::retry::{RETRY_INTERVAL, is_transient, repeat};
@@ -143,8 +144,8 @@ impl RetryArgs {
 }
 
 fn is_login_error(error: &Error) -> bool {
-    let texts = ["user name is empty", "authentication failed", "permission denied", "user name not found"];
-    texts.iter().any(|text| error.message().contains(text))
+    let reasons = [Reason::UserEmpty, Reason::AuthFailed, Reason::PermissionDenied, Reason::UserNotFound];
+    reasons.into_iter().any(|reason| Cause::Error(reason).is_in(&error.message()))
 }
 
 /// The error of a `step`, the present state, and what to do next.

@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 use futures::future::{join_all, select_ok};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use holdfast_client::proto::etcdserverpb::{AlarmMember, LeaseStatus, Member, StatusResponse};
+use holdfast_client::proto::reason::Cause;
 use holdfast_client::proto::v1::MigrationPhase;
 use holdfast_client::proto::v1::replication_status::Role;
-use holdfast_client::{AttachedKeys, Client, Code, Error, Get, Login, Options};
+use holdfast_client::{AttachedKeys, Client, Code, Error, Get, Login, Options, Reason};
 
 use super::pages::Pages;
 use crate::commands::storage::migrate::is_login_error;
@@ -95,7 +96,7 @@ pub(super) async fn read_source(session: &Session, source: &Source) -> Result<So
 /// The usual hints name the global flags, which are for the new cluster.
 fn source_failure(error: &Error) -> Failure {
     let message = error.message();
-    Failure::error(if message.contains("authentication failed") {
+    Failure::error(if Cause::Error(Reason::AuthFailed).is_in(&message) {
         format!("login at the source failed: {message}; check --from-user and its password")
     } else if is_login_error(error) {
         format!("the move needs the role root at the source: {message}; give such a user in --from-user or --from-cert")
@@ -202,6 +203,6 @@ async fn query_target(session: &Session, source: &SourceFacts) -> Result<TargetF
 async fn accepts_txn_ops(client: &Client, count: u16) -> Option<bool> {
     match (0..count).fold(client.txn(), |txn, _| txn.then(Get::new("k"))).await {
         Ok(_) => Some(true),
-        Err(error) => error.message().contains("too many operations").then_some(false),
+        Err(error) => (error.reason() == Some(Reason::TooManyOperations)).then_some(false),
     }
 }
