@@ -236,7 +236,7 @@ mod tests {
         let steps = [
             ("member is starting; see its log", "log of that member"),
             ("disk full, startup waiting: No space left on device", "disk-full.md"),
-            ("state corrupt: installing a snapshot from another member", "state-corrupt.md"),
+            ("state corrupt: installing a snapshot from another member", "corruption.md#state"),
         ];
         for (step, advice) in steps {
             let message = format!("no leader: {step}");

@@ -151,7 +151,7 @@ impl ApplyWorker {
                 Err(error) if self.applier.store.damage().is_some() => {
                     if !self.applier.stops.is_blocked.swap(true, Ordering::SeqCst) {
                         sometimes!(ApplyBlockedByDamage);
-                        let doc = "docs/runbooks/state-corrupt.md";
+                        let doc = "docs/runbooks/corruption.md#state";
                         tracing::error!(%error, doc, "state corrupt, apply waiting");
                     }
                     break;

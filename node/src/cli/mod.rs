@@ -6,7 +6,7 @@
 //!    0   stopped on request
 //!    1   startup failed: port in use, data directory unusable, not a member, ...
 //!    2   invalid command line, environment or configuration file; unsupported processor
-//!   70   the node halted: a failed fsync, corrupt state, ... (docs/runbooks/exit-code-70.md)
+//!   70   the node halted: a failed fsync, corrupt state, ... (docs/runbooks/member-exits.md#halted)
 //!  141   standard output was closed
 //! ```
 //!

@@ -66,7 +66,7 @@ pub fn run_member(config: Config, journal: Journal, stop_trigger: StopTrigger) -
         }
     };
     let code = runtime.block_on(rt::catch_panic(serve(config, journal, stop_trigger))).unwrap_or_else(|panic| {
-        tracing::error!(event = "crash", reason = %panic, doc = "docs/runbooks/exit-code-70.md", "node halted");
+        tracing::error!(event = "crash", reason = %panic, doc = "docs/runbooks/member-exits.md#halted", "node halted");
         EXIT_HALTED
     });
     // Do not wait for threads that read standard input or belong to RocksDB.
@@ -127,7 +127,12 @@ async fn serve(config: Config, journal: Journal, stop_trigger: StopTrigger) -> u
         started = starting => match started {
             Ok(node) => node,
             Err(error) => {
-                tracing::error!(event = "member", %error, doc = "docs/runbooks/startup-errors.md", "startup failed");
+                tracing::error!(
+                    event = "member",
+                    %error,
+                    doc = "docs/runbooks/member-exits.md#startup-failed",
+                    "startup failed"
+                );
                 return if error.is_wrong_setting() { EXIT_USAGE } else { EXIT_START_FAILED };
             }
         },

@@ -16,7 +16,7 @@ pub fn reload_on_hangup() -> io::Result<impl Future<Output = ()>> {
             rt::request_reload();
             tracing::info!(event = "configuration", signal = "SIGHUP", "reloading certificates and logs");
             for error in errors {
-                tracing::error!(%error, doc = "docs/runbooks/log-lines-lost.md", "log reopening failed");
+                tracing::error!(%error, doc = "docs/runbooks/machine.md#log-lines-lost", "log reopening failed");
             }
         }
         std::future::pending::<()>().await;

@@ -43,7 +43,7 @@ pub fn run(matches: &ArgMatches) -> u8 {
         return EXIT_START_FAILED;
     }
     if worst == Integrity::Replaceable {
-        print::error("holdfast: start the member: it replaces itself if it can (docs/runbooks/automatic-rejoin.md)");
+        print::error("holdfast: start the member: it replaces itself if it can (docs/runbooks/corruption.md#rejoin)");
     }
     let code = match worst {
         Integrity::Whole => EXIT_OK,

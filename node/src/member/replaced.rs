@@ -14,7 +14,7 @@ use prost::Message as _;
 
 use super::Member;
 
-const DOC: &str = "docs/runbooks/cluster-replaced.md";
+const DOC: &str = "docs/runbooks/wrong-data.md#cluster-replaced";
 const FILE: &str = "REPLACED";
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 /// A member stops also if its disk hangs.
@@ -32,7 +32,7 @@ pub async fn store(disk: &Arc<dyn Disk>, data_dir: &Path, replacement: &ClusterR
     let bytes = replacement.encode_to_vec();
     let storing = rt::spawn_blocking(move || replace_file(&*disk, &path, |file| file.write_all_at(&bytes, 0)));
     if !matches!(rt::timeout(STORE_TIMEOUT, storing).await, Ok(Ok(Ok(())))) {
-        tracing::warn!(file = FILE, doc = "docs/runbooks/cluster-replaced.md", "file write failed");
+        tracing::warn!(file = FILE, doc = "docs/runbooks/wrong-data.md#cluster-replaced", "file write failed");
     }
 }
 

@@ -54,7 +54,7 @@ pub enum StartError {
     WalMissing { dir: PathBuf, data_dir: PathBuf },
     #[error(
         "{what}, in {dir}; replace the member, see \
-         docs/runbooks/stale-data-directory.md"
+         docs/runbooks/wrong-data.md#stale-directory"
     )]
     StaleDisk { dir: PathBuf, what: StaleDisk },
     #[error("wal entries lost: {dir}: {what}; replace the member")]
@@ -63,7 +63,7 @@ pub enum StartError {
     RejoinFailed { reason: String, loss: Box<StartError> },
     #[error(
         "{what}: {dir}; the other members lost their data and bootstrapped a new cluster; to join it, empty this \
-         directory; to keep this data, see docs/runbooks/cluster-bootstrapped-twice.md"
+         directory; to keep this data, see docs/runbooks/wrong-data.md#bootstrapped-twice"
     )]
     BootstrappedTwice { dir: PathBuf, what: HistoryMismatch },
     #[error(

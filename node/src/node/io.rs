@@ -46,7 +46,7 @@ impl Io {
             |_reason| exit_now(EXIT_HALTED),
             |_reason| {
                 let error = restart_now();
-                tracing::error!(%error, doc = "docs/runbooks/exit-code-70.md", "restart failed");
+                tracing::error!(%error, doc = "docs/runbooks/member-exits.md#halted", "restart failed");
                 exit_now(EXIT_HALTED)
             },
         );

@@ -60,7 +60,7 @@ impl PortOptions {
             tracing::warn!(
                 open_files_max = budget.open_files_max,
                 client_connections_max,
-                doc = "docs/runbooks/file-descriptor-limit.md",
+                doc = "docs/runbooks/machine.md#connection-limit",
                 "open file limit low"
             );
         } else {

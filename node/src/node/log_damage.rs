@@ -20,7 +20,7 @@ pub fn report_unapplied(corrupt_entries: &[CorruptEntry], applied: Option<LogId>
     let log_ids = corrupt_entries.iter().copied().map(CorruptEntry::log_id);
     let unapplied: Vec<_> = log_ids.filter(|entry| !is_applied(*entry, applied.unwrap_or_default())).collect();
     if let Some(first) = unapplied.first() {
-        let (entries, doc) = (unapplied.len(), "docs/runbooks/raft-log-corrupt.md");
+        let (entries, doc) = (unapplied.len(), "docs/runbooks/corruption.md#raft-log");
         tracing::error!(event = "damage", entries, %first, doc, "raft log corrupt");
     }
     CorruptEntries::new(unapplied)

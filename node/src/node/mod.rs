@@ -162,7 +162,7 @@ async fn start_as_new_member(
     if let Err(error) = Box::pin(emptying).await {
         return error;
     }
-    io.halt.restart("member replaced", "docs/runbooks/automatic-rejoin.md");
+    io.halt.restart("member replaced", "docs/runbooks/corruption.md#rejoin");
     std::future::pending().await
 }
 

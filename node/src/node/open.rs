@@ -317,7 +317,7 @@ async fn replace_damaged(
         if is_no_space(&error) {
             return Err(error);
         }
-        tracing::warn!(%error, doc = "docs/runbooks/state-corrupt.md", "starting with a damaged state");
+        tracing::warn!(%error, doc = "docs/runbooks/corruption.md#state", "starting with a damaged state");
         context.status.clear();
     }
     Ok(())

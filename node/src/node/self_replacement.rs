@@ -78,7 +78,7 @@ pub async fn run(
     if bootstrap::other_urls(settings).is_empty() {
         return Err(error);
     }
-    let doc = "docs/runbooks/automatic-rejoin.md";
+    let doc = "docs/runbooks/corruption.md#rejoin";
     tracing::error!(event = "membership", %error, doc, "data lost, replacing this member");
     let (disk, data_dir) = (Arc::clone(&io.disk), settings.data_dir.clone());
     let known = spawn_disk_work(move || Ok(NodeIdentity::load(disk.as_ref(), &data_dir).ok().flatten())).await?;

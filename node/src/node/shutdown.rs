@@ -44,7 +44,7 @@ impl Node {
         if let Some(archiver) = &self.archiver
             && !rt::timeout(ARCHIVE_TIMEOUT, Box::pin(archive_last_writes(archiver))).await.unwrap_or(false)
         {
-            tracing::warn!(doc = "docs/runbooks/archive-lag.md", "last writes not archived before the stop");
+            tracing::warn!(doc = "docs/runbooks/archive.md#lag", "last writes not archived before the stop");
         }
         // The leader's stream to this member ends with Raft, so the peer port is closed last.
         let _stopped = in_time("raft shutdown", RAFT_STOP_TIMEOUT, self.member().replica().shutdown()).await;
@@ -58,10 +58,14 @@ impl Node {
             Some(Ok(Ok(()))) => tracing::info!(event = "member", "node stopped"),
             Some(Ok(Err(error))) => tracing::error!(
                 %error,
-                doc = "docs/runbooks/failed-writes.md",
+                doc = "docs/runbooks/bad-disk.md#failed-writes",
                 "state flush failed"
             ),
-            Some(Err(error)) => tracing::error!(%error, doc = "docs/runbooks/failed-writes.md", "state flush failed"),
+            Some(Err(error)) => tracing::error!(
+                %error,
+                doc = "docs/runbooks/bad-disk.md#failed-writes",
+                "state flush failed"
+            ),
             None => {}
         }
     }

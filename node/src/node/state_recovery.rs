@@ -54,7 +54,7 @@ pub async fn recover(
     limit: Duration,
 ) -> Result<(), StartError> {
     let OpenContext { resolved, network: (tls, acknowledged), status, metrics } = context;
-    let doc = "docs/runbooks/state-corrupt.md";
+    let doc = "docs/runbooks/corruption.md#state";
     tracing::error!(event = "damage", %error, doc, "state corrupt");
     let log = read_log(settings, io, resolved).await?;
     let (disk, data_dir) = (Arc::clone(&io.disk), settings.data_dir.clone());

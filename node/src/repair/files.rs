@@ -98,7 +98,7 @@ impl FileCheck {
                         rt::timeout(INTERVAL, Box::pin(self.health.wait_for_end(Condition::StateCorrupt))).await;
                 }
                 Err(error) => {
-                    let doc = "docs/runbooks/file-check-failed.md";
+                    let doc = "docs/runbooks/bad-disk.md#file-check-failed";
                     tracing::warn!(%error, doc, "state verification failed, retrying");
                     rt::sleep(RETRY_INTERVAL).await;
                 }
@@ -120,7 +120,7 @@ impl FileCheck {
             if let Some(error) = error.as_ref().filter(|error| !matches!(error, EngineError::Corrupt { .. }))
                 && error_lines.admit(rt::now()).is_some()
             {
-                let doc = "docs/runbooks/file-check-failed.md";
+                let doc = "docs/runbooks/bad-disk.md#file-check-failed";
                 tracing::error!(event = "damage", %error, doc, "file check failed");
             }
             self.health.set_file_error(error.as_ref().and_then(unreported).or_else(|| self.pass_error.lock().clone()));
@@ -244,7 +244,7 @@ fn rewrite_tables_from_cache(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         match disk.rewrite_from_cache(&path) {
             Ok(false) => {}
             Ok(true) => {
-                let doc = "docs/runbooks/state-corrupt.md";
+                let doc = "docs/runbooks/corruption.md#state";
                 tracing::warn!(path = %path.display(), doc, "state file rewritten from the page cache");
             }
             // A compaction has removed it.

@@ -287,7 +287,7 @@ impl Source for ArchiveSource<'_> {
         let Some(revision) = bases.first().map(|base| base.info.revision) else {
             return Err(ReplicationError::rejected("none after the gap is whole, and older than the delay"));
         };
-        tracing::warn!(event = "replication", revision, doc = "docs/runbooks/secondary-lag.md", "base import started");
+        tracing::warn!(event = "replication", revision, doc = "docs/runbooks/secondary.md#lag", "base import started");
         let (workspace, progress) = (self.replicator.deps.scratch.new_workspace(), Progress::default());
         let importing = async {
             let restored = archive.restore_towards(&catalog, (bases, Stop::Index(0)), &workspace, &progress).await?;

@@ -82,7 +82,7 @@ impl Replicator {
 
     async fn record_comparison(&self, epoch: u64, revision: i64, is_equal: bool) -> Result<(), ReplicationError> {
         if !is_equal {
-            let doc = "docs/runbooks/secondary-differs.md";
+            let doc = "docs/runbooks/secondary.md#differs";
             tracing::error!(event = "replication", revision, doc, "secondary differs from primary");
         }
         let compared = Change::Compared(BaseComparison { unix_ms: rt::wall_unix_ms(), revision, is_equal });

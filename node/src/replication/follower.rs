@@ -149,7 +149,7 @@ impl<S: Source> Follower<'_, S> {
             return;
         }
         if !progress.problem.is_empty() {
-            let (problem, doc) = (&progress.problem, "docs/runbooks/secondary-lag.md");
+            let (problem, doc) = (&progress.problem, "docs/runbooks/secondary.md#lag");
             tracing::error!(event = "replication", problem, doc, "secondary stalled");
         }
         self.reported_at = Some(rt::now());

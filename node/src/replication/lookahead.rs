@@ -38,7 +38,7 @@ pub(super) async fn run(replicator: Arc<Replicator>) {
         match Box::pin(replicator.look_ahead()).await {
             Ok(()) => backoff.reset(),
             Err(error) => {
-                let doc = "docs/runbooks/secondary-lag.md";
+                let doc = "docs/runbooks/secondary.md#lag";
                 tracing::warn!(event = "replication", %error, doc, "newest users not read");
                 backoff.wait().await;
             }

@@ -159,7 +159,7 @@ pub(super) async fn run(replicator: Arc<Replicator>) {
             false => None,
         };
         if let Some(error) = error.as_ref().filter(|_| error_lines.admit(rt::now()).is_some()) {
-            tracing::warn!(%error, doc = "docs/runbooks/secondary-lag.md", "report to primary failed");
+            tracing::warn!(%error, doc = "docs/runbooks/secondary.md#lag", "report to primary failed");
         }
         let failure = &mut replicator.reports.lock().failure;
         let since = failure.as_ref().map_or_else(rt::now, |(since, _)| *since);

@@ -423,7 +423,7 @@ async fn expire(leases: &Leases, term: u64) -> Expiry {
         _ if expired.is_empty() || leases.health.has(Condition::Secondary) => {}
         // Or, once, by a new fence of a prefix.
         Ok(applied) if applied.outcomes.iter().any(is_rejection) => {
-            let doc = "docs/runbooks/corrupt-alarm.md";
+            let doc = "docs/runbooks/alarms.md#corrupt";
             tracing::warn!(leases = expired.len(), doc, "lease expiry blocked by alarm");
             let restore = if is_applied_here { LeaseTable::restore_rejected } else { LeaseTable::restore_revoking };
             restore(&mut leases.table(), &expired);

@@ -107,7 +107,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no leader: writes fail"
           command: "holdfastctl status"
-          runbook: docs/runbooks/peer-unreachable.md
+          runbook: docs/runbooks/network.md#peer-unreachable
       # Not on a former primary: its last calls were rejections, and no successful ones follow to outweigh them.
       - alert: HoldfastErrorBudgetBurnsFast
         expr: >-
@@ -157,7 +157,7 @@ groups:
         annotations:
           summary: "more than four leader changes in 15 minutes: check the network and fsync times"
           command: "journalctl -u holdfast | grep leader"
-          runbook: docs/runbooks/leader-changes.md
+          runbook: docs/runbooks/network.md#leader-changes
       - alert: HoldfastSlowFsync
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m]))) * on (job, instance) group_left (cluster_id) holdfast:member > 0.1
         for: 10m
@@ -165,7 +165,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: p99 of log fsyncs is above 100 ms, the heartbeat interval"
           command: "iostat -x 1"
-          runbook: docs/runbooks/disk-stall.md
+          runbook: docs/runbooks/bad-disk.md#stalls
       - alert: HoldfastDiskStalled
         expr: holdfast_node_state{state="disk-stalled"} == 1
         for: 1m
@@ -173,7 +173,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the disk of its log does not respond"
           command: "iostat -x 1"
-          runbook: docs/runbooks/disk-stall.md
+          runbook: docs/runbooks/bad-disk.md#stalls
       - alert: HoldfastReadStalled
         # A member with a slow disk tries it again every few seconds, so the state has gaps.
         expr: avg_over_time(holdfast_node_state{state="read-stalled"}[5m]) > 0.3
@@ -182,7 +182,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the disk of its state does not answer reads"
           command: "iostat -x 1"
-          runbook: docs/runbooks/read-stall.md
+          runbook: docs/runbooks/bad-disk.md#stalls
       - alert: HoldfastCallMemoryShort
         # A client that leaks fast is disconnected between two scrapes.
         expr: >-
@@ -201,14 +201,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses 80 % of its quota: compact, or raise the quota"
           command: "holdfastctl endpoint status --cluster"
-          runbook: docs/runbooks/nospace-alarm.md
+          runbook: docs/runbooks/alarms.md#nospace
       - alert: HoldfastNoSpace
         expr: holdfast_node_state{state="no-space"} * on (job, instance) group_left (cluster_id) holdfast:member == 1
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} rejects growing writes until there is space"
           command: "holdfastctl status"
-          runbook: docs/runbooks/nospace-alarm.md
+          runbook: docs/runbooks/alarms.md#nospace
       - alert: HoldfastDiskShort
         expr: holdfast_disk_missing_bytes > 0
         labels: { severity: ticket }
@@ -230,7 +230,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} corrupt log entries that no running member can supply"
           command: "holdfastctl status"
-          runbook: docs/runbooks/raft-log-corrupt.md
+          runbook: docs/runbooks/corruption.md#raft-log
       - alert: HoldfastStateCorrupt
         expr: holdfast_node_state{state="state-corrupt"} == 1
         for: 10m
@@ -238,7 +238,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a damaged state, and no other member has sent a whole one"
           command: "holdfastctl status"
-          runbook: docs/runbooks/state-corrupt.md
+          runbook: docs/runbooks/corruption.md#state
       # Not increase(): a repair at startup is counted before the first scrape.
       - alert: HoldfastDamageRepaired
         expr: >-
@@ -249,7 +249,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has repaired damaged data: check its disk"
           command: "dmesg | tail"
-          runbook: docs/runbooks/state-corrupt.md
+          runbook: docs/runbooks/corruption.md#state
       - alert: HoldfastStateNotVerified
         expr: time() - holdfast_state_verified_timestamp_seconds > 2 * 86400
         for: 1h
@@ -257,7 +257,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has not verified its data for two days"
           command: "journalctl -u holdfast -n 50"
-          runbook: docs/runbooks/file-check-failed.md
+          runbook: docs/runbooks/bad-disk.md#file-check-failed
       - alert: HoldfastMembersDiffer
         expr: max by (job, cluster_id) (holdfast_scrub_unequal_members * on (job, instance) group_left (cluster_id) holdfast:member) > 0
         for: 1h
@@ -265,7 +265,7 @@ groups:
         annotations:
           summary: "members have different data, and did not repair it"
           command: "holdfastctl scrub"
-          runbook: docs/runbooks/members-differ.md
+          runbook: docs/runbooks/corruption.md#members-differ
       - alert: HoldfastNotCompared
         expr: time() - max by (job, cluster_id) (holdfast_scrub_completed_timestamp_seconds * on (job, instance) group_left (cluster_id) holdfast:member) > 3 * 86400
         for: 1h
@@ -273,7 +273,7 @@ groups:
         annotations:
           summary: "the data of the members was not compared on all of them for three days"
           command: "holdfastctl scrub"
-          runbook: docs/runbooks/members-differ.md
+          runbook: docs/runbooks/corruption.md#members-differ
       - alert: HoldfastQuorumCriticalZone
         expr: holdfast_quorum_critical_zones > 0 and holdfast_voters > 1
         for: 10m
@@ -328,7 +328,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} loses log lines: check the disk or the reader of its log"
           command: "df <directory of --log-outputs>"
-          runbook: docs/runbooks/log-lines-lost.md
+          runbook: docs/runbooks/machine.md#log-lines-lost
       - alert: HoldfastClientsRejected
         expr: increase(holdfast_connections_closed_total{reason=~"rejected|in_use"}[5m]) > 0
         for: 5m
@@ -336,7 +336,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} closes or rejects connections: all on its {{ $labels.port }} port are in use. Raise the limit of open files"
           command: "systemctl show holdfast -p LimitNOFILE"
-          runbook: docs/runbooks/file-descriptor-limit.md
+          runbook: docs/runbooks/machine.md#connection-limit
       - alert: HoldfastAcceptFails
         expr: increase(holdfast_accept_failures_total[5m]) > 0
         for: 5m
@@ -344,14 +344,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot accept connections: no file descriptors or memory left on the machine"
           command: "cat /proc/sys/fs/file-nr"
-          runbook: docs/runbooks/file-descriptor-limit.md
+          runbook: docs/runbooks/machine.md#connection-limit
       - alert: HoldfastRestarts
         expr: changes(process_start_time_seconds[30m]) * on (job, instance) group_left (cluster_id) holdfast:member > 1
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} started more than once in 30 minutes"
           command: "journalctl -u holdfast -n 50"
-          runbook: docs/runbooks/exit-code-70.md
+          runbook: docs/runbooks/member-exits.md#halted
       - alert: HoldfastArchiveLags
         expr: max by (job, cluster_id) (holdfast_archive_lag_seconds * on (job, instance) group_left (cluster_id) holdfast:member) > 10
         for: 15s
@@ -359,21 +359,21 @@ groups:
         annotations:
           summary: "writes of the last {{ $value | humanizeDuration }} are not archived"
           command: "holdfastctl backup status"
-          runbook: docs/runbooks/archive-lag.md
+          runbook: docs/runbooks/archive.md#lag
       - alert: HoldfastArchiveStopped
         expr: max by (job, cluster_id) (holdfast_archive_lag_seconds * on (job, instance) group_left (cluster_id) holdfast:member) > 600
         labels: { severity: page }
         annotations:
           summary: "nothing was archived for {{ $value | humanizeDuration }}"
           command: "holdfastctl backup status"
-          runbook: docs/runbooks/archive-lag.md
+          runbook: docs/runbooks/archive.md#lag
       - alert: HoldfastArchiveGap
         expr: time() - max by (job, cluster_id) (holdfast_archive_gap_timestamp_seconds * on (job, instance) group_left (cluster_id) holdfast:member) < 3600
         labels: { severity: ticket }
         annotations:
           summary: "the archive has a new gap, or is damaged"
           command: "holdfastctl backup verify"
-          runbook: docs/runbooks/archive-gap.md
+          runbook: docs/runbooks/archive.md#gap
       - alert: HoldfastArchiveNotRestorable
         expr: max by (job, cluster_id) (holdfast_archive_restorable * on (job, instance) group_left (cluster_id) holdfast:member) == 0
         for: 15m
@@ -381,7 +381,7 @@ groups:
         annotations:
           summary: "the newest state cannot be restored"
           command: "holdfastctl backup status"
-          runbook: docs/runbooks/archive-maintenance.md
+          runbook: docs/runbooks/archive.md#maintenance
       - alert: HoldfastArchiveMaintenanceFails
         expr: sum by (job, cluster_id) (increase(holdfast_archive_maintenance_failures_total[90m]) * on (job, instance) group_left (cluster_id) holdfast:member) > 0
         for: 3h
@@ -389,14 +389,14 @@ groups:
         annotations:
           summary: "bases or retention keep failing"
           command: "holdfastctl backup status"
-          runbook: docs/runbooks/archive-maintenance.md
+          runbook: docs/runbooks/archive.md#maintenance
       - alert: HoldfastDrillFailed
         expr: max by (job, cluster_id) (holdfast_archive_drill_failed * on (job, instance) group_left (cluster_id) holdfast:member) == 1
         labels: { severity: ticket }
         annotations:
           summary: "the last restore drill failed"
           command: "holdfastctl backup drill"
-          runbook: docs/runbooks/drill-failed.md
+          runbook: docs/runbooks/archive.md#drill-failed
       - alert: HoldfastDrillOverdue
         expr: time() - max by (job, cluster_id) (holdfast_archive_drill_success_timestamp_seconds * on (job, instance) group_left (cluster_id) holdfast:member) > 8 * 86400
         for: 1h
@@ -404,7 +404,7 @@ groups:
         annotations:
           summary: "no restore drill has passed in 8 days: set --drill-schedule"
           command: "holdfastctl backup drill"
-          runbook: docs/runbooks/drill-failed.md
+          runbook: docs/runbooks/archive.md#drill-failed
       - alert: HoldfastSecondaryLags
         expr: holdfast:secondary_lag_beyond_delay:seconds > 30
         for: 1m
@@ -412,7 +412,7 @@ groups:
         annotations:
           summary: "the secondary is {{ $value | humanizeDuration }} further behind its primary than it should be"
           command: "holdfastctl replication status"
-          runbook: docs/runbooks/secondary-lag.md
+          runbook: docs/runbooks/secondary.md#lag
       # Also by the lag: a secondary finds no problem in the archive of a primary that is gone.
       - alert: HoldfastSecondaryStalled
         expr: >-
@@ -423,14 +423,14 @@ groups:
         annotations:
           summary: "the secondary does not keep up with its primary, or the primary is gone"
           command: "holdfastctl replication status"
-          runbook: docs/runbooks/secondary-lag.md
+          runbook: docs/runbooks/secondary.md#lag
       - alert: HoldfastSecondaryDiffers
         expr: max by (job, cluster_id) (holdfast_replication_comparison_failed * on (job, instance) group_left (cluster_id) holdfast:leader) == 1
         labels: { severity: page }
         annotations:
           summary: "the secondary has other keys than its primary: do not switch over to it"
           command: "holdfastctl replication status"
-          runbook: docs/runbooks/secondary-differs.md
+          runbook: docs/runbooks/secondary.md#differs
       - alert: HoldfastNoPrimary
         expr: holdfast:role{role="demoted"}
         for: 30s
@@ -438,7 +438,7 @@ groups:
         annotations:
           summary: "a switchover has not finished: writes fail"
           command: "holdfastctl replication status"
-          runbook: docs/runbooks/no-primary.md
+          runbook: docs/runbooks/region-lost.md#no-primary
       - alert: HoldfastClusterSuperseded
         expr: holdfast:role{role="superseded"}
         labels: { severity: page }

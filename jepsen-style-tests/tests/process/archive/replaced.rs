@@ -8,7 +8,7 @@ use super::fixture::{Store, archived, ctl, empty_members, expect, offered_code, 
 
 /// Not even a read that needs no quorum.
 async fn serves_nothing(cluster: &ProcessCluster, node: usize, by: &str) {
-    cluster.wait_for_log(node, "docs/runbooks/cluster-replaced.md").await;
+    cluster.wait_for_log(node, "docs/runbooks/wrong-data.md#cluster-replaced").await;
     let on_node = |words| run_words(&holdfastctl_bin(), &format!("--endpoints={} {words}", cluster.endpoint(node)));
     let rejected = || async {
         let read = on_node("get key --consistency=s --command-timeout=1s");
@@ -17,7 +17,7 @@ async fn serves_nothing(cluster: &ProcessCluster, node: usize, by: &str) {
     };
     holdfast_jepsen::testbed::process::until(WAIT_TIMEOUT, "the name of the new cluster", rejected).await;
     expect(&on_node("put key other --command-timeout=1s"), 2, &["cluster replaced", by]);
-    expect(&on_node("status"), 2, &["its cluster was replaced", by, "cluster-replaced.md"]);
+    expect(&on_node("status"), 2, &["its cluster was replaced", by, "wrong-data.md#cluster-replaced"]);
 }
 
 async fn cluster_id(cluster: &ProcessCluster) -> String {

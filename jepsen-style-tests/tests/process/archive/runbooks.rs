@@ -209,7 +209,7 @@ async fn runbooks_bring_back_the_data() {
     assert_eq!(machines.revision().await, saved, "a planned move keeps the revisions");
 
     // `operator/repair/applicable.rs` has such an entry.
-    machines.follow("docs/runbooks/entry-cannot-be-applied.md");
+    machines.follow("docs/runbooks/member-exits.md");
     assert!(machines.follow("docs/operate/snapshots.md").contains("precious"));
     assert!(machines.revision().await > lost);
 }

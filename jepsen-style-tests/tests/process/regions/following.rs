@@ -83,7 +83,7 @@ async fn secondary_reports_a_store_that_is_away_and_catches_up() {
     east.wait_ctl("status", 10, "archive unreadable").await;
     east.put("key", "value").await;
     west.wait_metric("holdfast_replication_stalled", 1.0).await;
-    west.wait_ctl("status", 10, "docs/runbooks/secondary-lag.md").await;
+    west.wait_ctl("status", 10, "docs/runbooks/secondary.md#lag").await;
 
     east.return_archive();
     west.wait_equal(&east).await;

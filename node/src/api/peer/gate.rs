@@ -43,7 +43,7 @@ pub enum PeerCaller {
 }
 
 pub fn not_proven() -> Status {
-    let text = "holdfast: caller not confirmed as a member; see docs/runbooks/peer-call-rejected.md";
+    let text = "holdfast: caller not confirmed as a member; see docs/runbooks/network.md#peer-call-rejected";
     grpc_status::as_not_proposed(PeerError::NotProven.attach_to(Status::unavailable(text)))
 }
 
@@ -163,7 +163,7 @@ impl PeerGate {
     fn log_rejection(&self, request: &http::Request<Body>) {
         if let Some(suppressed) = self.log_limit.admit(rt::now()) {
             let remote_addr = proxy::client_address(request.extensions()).map(tracing::field::display);
-            let doc = "docs/runbooks/peer-call-rejected.md";
+            let doc = "docs/runbooks/network.md#peer-call-rejected";
             tracing::warn!(remote_addr, suppressed, doc, "peer call rejected");
         }
     }

@@ -213,7 +213,7 @@ impl Peer for PeerService {
         let running = join_all(replaced.iter().map(|member| self.health.is_running(*member))).await;
         if let Some((peer_id, _)) = replaced.into_iter().zip(running).find(|(_, is_running)| *is_running) {
             let peer_name = self.member.peers().name_of(peer_id);
-            let doc = "docs/runbooks/automatic-rejoin.md";
+            let doc = "docs/runbooks/corruption.md#rejoin";
             tracing::warn!(%peer_id, peer_name, doc, "replacement of a running member rejected");
             let rejection = STILL_RUNNING.to_owned();
             return Ok(Response::new(peer::ChangeMembersResponse { rejection, members: self.members()? }));

@@ -75,7 +75,7 @@ async fn admit(context: &ApiContext, head: &mut request::Parts, log_limit: &rt::
     if !is_from_member(context.member(), sender, &call.sender_secret).await {
         if let Some(suppressed) = log_limit.admit(rt::now()) {
             let remote_addr = client_address(extensions).map(tracing::field::display);
-            let doc = "docs/runbooks/peer-call-rejected.md";
+            let doc = "docs/runbooks/network.md#peer-call-rejected";
             tracing::warn!(peer_id = %sender, remote_addr, suppressed, doc, "proxied call rejected");
         }
         return Err(Status::failed_precondition("holdfast: proxied call is not from a current member"));

@@ -44,7 +44,12 @@ impl Archiver {
             );
         } else {
             let detail = report.problems.last().map_or("a restored state differs", String::as_str);
-            tracing::error!(event = "archive", detail, doc = "docs/runbooks/drill-failed.md", "restore drill failed");
+            tracing::error!(
+                event = "archive",
+                detail,
+                doc = "docs/runbooks/archive.md#drill-failed",
+                "restore drill failed"
+            );
         }
         let drill_passed_unix_ms = if report.has_passed { report.started_unix_ms } else { 0 };
         self.learn(Summary { drill: Some(report.clone()), drill_passed_unix_ms, ..Summary::default() });

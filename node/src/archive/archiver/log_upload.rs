@@ -95,7 +95,7 @@ pub(super) async fn run(archiver: Archiver) {
                     tracing::error!(
                         event = "archive",
                         %error,
-                        doc = "docs/runbooks/archive-lag.md",
+                        doc = "docs/runbooks/archive.md#lag",
                         "archive upload failed, retrying"
                     );
                 }
@@ -219,7 +219,7 @@ impl Archiver {
             match archive.get_segment(&entry.object.key).await {
                 Ok(segment) => return self.continue_after(entry, segment).await.map(|()| true),
                 Err(error) if error.is_damage() => {
-                    tracing::warn!(%error, doc = "docs/runbooks/archive-gap.md", "archived segment damaged");
+                    tracing::warn!(%error, doc = "docs/runbooks/archive.md#gap", "archived segment damaged");
                 }
                 Err(error) => return Err(error),
             }
@@ -289,7 +289,7 @@ impl Archiver {
             event = "archive",
             first,
             last,
-            doc = "docs/runbooks/archive-gap.md",
+            doc = "docs/runbooks/archive.md#gap",
             "log entries not archived"
         );
         let detail = format!("entries {first} to {last} were purged before they were archived");

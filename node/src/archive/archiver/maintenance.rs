@@ -123,7 +123,7 @@ impl Archiver {
             return;
         };
         self.metrics().maintenance_failures.inc();
-        tracing::error!(?task, %error, doc = "docs/runbooks/archive-maintenance.md", "archive maintenance failed");
+        tracing::error!(?task, %error, doc = "docs/runbooks/archive.md#maintenance", "archive maintenance failed");
         knowledge.maintenance_error = Some(Failure::new(&error, 2 * RETRY_INTERVAL_MAX));
     }
 
@@ -184,7 +184,7 @@ impl Archiver {
         let is_separate = damage.is_some() && self.is_only_elsewhere(key).await;
         let was_separate = std::mem::replace(&mut self.inner.knowledge.lock().is_separate, is_separate);
         if is_separate && !was_separate {
-            tracing::error!(event = "archive", doc = "docs/runbooks/archive-not-shared.md", "archive not shared");
+            tracing::error!(event = "archive", doc = "docs/runbooks/archive.md#not-shared", "archive not shared");
         }
         damage.filter(|_| !is_separate)
     }
@@ -196,7 +196,7 @@ impl Archiver {
             return;
         }
         sometimes!(ArchiveDamageFound);
-        tracing::error!(event = "archive", detail, doc = "docs/runbooks/archive-gap.md", "archive damaged");
+        tracing::error!(event = "archive", detail, doc = "docs/runbooks/archive.md#gap", "archive damaged");
         // It must replace the damage before, even if that member's clock is ahead.
         let earlier = knowledge.summary.damage.as_ref().map(|damage| damage.unix_ms).filter(|it| !is_future(*it));
         let unix_ms = rt::wall_unix_ms().max(earlier.map_or(0, |earlier| earlier + 1));

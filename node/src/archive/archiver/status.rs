@@ -90,12 +90,12 @@ impl Archiver {
         }
         if status.lag_ms > LAG_MS_MAX {
             let lag_s = status.lag_ms / 1000;
-            warnings.push(format!("writes of the last {lag_s} s are not archived; see docs/runbooks/archive-lag.md"));
+            warnings.push(format!("writes of the last {lag_s} s are not archived; see docs/runbooks/archive.md#lag"));
         }
         if let Some(text) = self.separate_stores() {
             warnings.push(Problem::new(text, Remedy::ARCHIVE_NOT_SHARED).warning());
         } else if let Some(error) = self.read_error().filter(|_| !self.inner.knowledge.lock().is_base_damaged()) {
-            warnings.push(format!("the newest base cannot be read: {error}; see docs/runbooks/archive-lag.md"));
+            warnings.push(format!("the newest base cannot be read: {error}; see docs/runbooks/archive.md#lag"));
         } else if !status.is_restorable {
             warnings.push(match damage {
                 Some(detail) => {
@@ -115,7 +115,7 @@ impl Archiver {
         }
         if let Some(drill) = &status.last_drill {
             if !drill.has_passed {
-                warnings.push("the last restore drill failed; see docs/runbooks/drill-failed.md".to_owned());
+                warnings.push("the last restore drill failed; see docs/runbooks/archive.md#drill-failed".to_owned());
             } else if rt::wall_unix_ms().saturating_sub(drill.started_unix_ms) > DRILL_AGE_MS_MAX {
                 warnings.push("the last restore drill is older than 8 days; set --drill-schedule".to_owned());
             }

@@ -49,12 +49,12 @@ impl TransferReason {
             Self::Shutdown => ("shutdown", None),
             Self::PreferredZone => ("preferred zone", None),
             Self::Witness => ("witness", Some("docs/operate/zones.md#witness")),
-            Self::DiskStall => ("disk stall", Some("docs/runbooks/disk-stall.md")),
-            Self::ReadStall => ("read stall", Some("docs/runbooks/read-stall.md")),
+            Self::DiskStall => ("disk stall", Some("docs/runbooks/bad-disk.md#stalls")),
+            Self::ReadStall => ("read stall", Some("docs/runbooks/bad-disk.md#stalls")),
             Self::DiskSpace => ("disk space", Some("docs/runbooks/disk-full.md")),
-            Self::StateCorrupt => ("state corrupt", Some("docs/runbooks/state-corrupt.md")),
+            Self::StateCorrupt => ("state corrupt", Some("docs/runbooks/corruption.md#state")),
             Self::ApplyStalled => ("apply stalled", Some("docs/runbooks/member-lagging.md")),
-            Self::PeerPortUnreachable => ("peer port unreachable", Some("docs/runbooks/peer-unreachable.md")),
+            Self::PeerPortUnreachable => ("peer port unreachable", Some("docs/runbooks/network.md#peer-unreachable")),
         }
     }
 }

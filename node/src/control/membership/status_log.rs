@@ -105,7 +105,7 @@ fn log_leader_event(membership: &Membership, event: LeaderEvent) {
                 event = "leader",
                 term,
                 reason = "disk stall",
-                doc = "docs/runbooks/disk-stall.md",
+                doc = "docs/runbooks/bad-disk.md#stalls",
                 "leader lost"
             );
         }

@@ -326,7 +326,7 @@ impl Space {
         let metrics = &self.member.metrics().space;
         let counter = if cause.is_some() { &metrics.raised } else { &metrics.cleared };
         counter.inc();
-        let doc = "docs/runbooks/nospace-alarm.md";
+        let doc = "docs/runbooks/alarms.md#nospace";
         match cause {
             Some(AlarmCause::Disk(SpaceStatus { dir, free_bytes, missing_bytes, .. })) => {
                 let dir = dir.display();

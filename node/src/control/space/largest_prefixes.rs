@@ -44,7 +44,7 @@ pub async fn run(space: Arc<Space>, reads: Arc<Reads>) {
             let largest = describe(&usage);
             if let Some(largest) = largest.as_ref().filter(|_| is_new && space.member.replica().is_leader()) {
                 let (used_bytes, quota_bytes) = (status.state_bytes, status.quota_bytes);
-                let doc = "docs/runbooks/nospace-alarm.md";
+                let doc = "docs/runbooks/alarms.md#nospace";
                 tracing::warn!(event = "alarm", largest, used_bytes, quota_bytes, doc, "largest prefixes");
             }
             (scanned, *space.largest_prefixes.lock()) = (Some((has_alarm, status.state_bytes)), largest);

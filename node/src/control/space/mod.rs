@@ -61,7 +61,7 @@ use crate::raft::GateMode;
 use crate::requests::Writes;
 
 const DOC: &str = "docs/runbooks/disk-full.md";
-const RECLAIM_DOC: &str = "docs/runbooks/space-after-a-compaction.md";
+const RECLAIM_DOC: &str = "docs/runbooks/disk-full.md#after-a-compaction";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);

@@ -51,7 +51,7 @@ impl LeaderLossDetector {
                 peer_name = peers.name_of(peer_id),
                 urls = peers.addresses_of(peer_id.0).join(","),
                 error = health.view.failure(peer_id),
-                doc = "docs/runbooks/peer-unreachable.md",
+                doc = "docs/runbooks/network.md#peer-unreachable",
                 "leader unreachable, requests rejected"
             ),
             (Some(peer_id), None) if leader == Some(peer_id) => {

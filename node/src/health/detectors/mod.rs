@@ -67,14 +67,14 @@ fn log_changes(health: &Health, before: Conditions, now: Conditions) {
             event = "disk",
             waiting_ms = replica.fsync_monitor().current_wait(rt::now()).as_millis(),
             is_leader = replica.is_leader(),
-            doc = "docs/runbooks/disk-stall.md",
+            doc = "docs/runbooks/bad-disk.md#stalls",
             "disk stall detected"
         );
     } else if has_ended(Condition::DiskStalled) {
         tracing::info!(event = "disk", "disk stall ended");
     }
     if has_begun(Condition::ReadStalled) {
-        tracing::warn!(event = "disk", doc = "docs/runbooks/read-stall.md", "read stall detected");
+        tracing::warn!(event = "disk", doc = "docs/runbooks/bad-disk.md#stalls", "read stall detected");
     } else if has_ended(Condition::ReadStalled) {
         tracing::info!(event = "disk", "read stall ended");
     }

@@ -130,7 +130,7 @@ impl Inner {
                 host = name,
                 %error,
                 ?addresses,
-                doc = "docs/runbooks/name-lookup-failed.md",
+                doc = "docs/runbooks/network.md#name-lookup-failed",
                 "name lookup failed, using cache"
             );
         }

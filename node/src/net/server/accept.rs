@@ -124,7 +124,7 @@ fn accept_failed(error: &io::Error, connections: &Connections, failures: &LogLim
             port = metrics.port,
             %error,
             suppressed,
-            doc = "docs/runbooks/file-descriptor-limit.md",
+            doc = "docs/runbooks/machine.md#connection-limit",
             "accept failed"
         );
     }

@@ -33,7 +33,7 @@ const NAMES_MAX: usize = 256;
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
     "earlier data found: {signs}; if other members have their data, start them first; else correct the settings or \
-     restore, see docs/runbooks/earlier-data-found.md; for an empty cluster add --confirm-new-cluster {code}"
+     restore, see docs/runbooks/wrong-data.md#earlier-data-found; for an empty cluster add --confirm-new-cluster {code}"
 )]
 pub struct EarlierData {
     signs: String,
@@ -87,7 +87,7 @@ pub async fn check_init(settings: &Settings, io: &Io, signs: Vec<String>, confir
     unconfirmed(settings, io, signs, confirmation).await.map_or(Ok(()), |EarlierData { signs, code }| {
         Err(format!(
             "earlier data found: {signs}; restore it with --restore-from, or correct the members' settings, see \
-             docs/runbooks/earlier-data-found.md; for an empty cluster add --confirm-new-cluster {code}"
+             docs/runbooks/wrong-data.md#earlier-data-found; for an empty cluster add --confirm-new-cluster {code}"
         ))
     })
 }

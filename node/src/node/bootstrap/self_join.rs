@@ -37,7 +37,7 @@ use crate::raft::{Joiner, MemberChangeError, PeerError, peer_client};
 const QUERY_INTERVAL: Duration = Duration::from_millis(250);
 /// The leader first gives the member of the same name two seconds to answer.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(8);
-const DOC: &str = "docs/runbooks/waiting-to-join.md";
+const DOC: &str = "docs/runbooks/not-ready.md#waiting-to-join";
 
 /// Returns when the data directory has an identity or the first state of a new cluster. `Settings` are then those of
 /// that cluster.

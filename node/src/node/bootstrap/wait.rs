@@ -40,7 +40,7 @@ const QUERY_INTERVAL: Duration = Duration::from_millis(200);
 const ALL_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the leader to admit this member.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
-const DOC: &str = "docs/runbooks/waiting-for-bootstrap-quorum.md";
+const DOC: &str = "docs/runbooks/not-ready.md#waiting-to-bootstrap";
 
 pub struct InitialMember {
     pub cluster: ClusterId,

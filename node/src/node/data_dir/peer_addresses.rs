@@ -34,7 +34,7 @@ pub async fn run_saving(data_dir: &Path, io: &Io, resolver: &net::Resolver, mut 
             tracing::warn!(
                 %error,
                 file = FILE,
-                doc = "docs/runbooks/name-lookup-failed.md",
+                doc = "docs/runbooks/network.md#name-lookup-failed",
                 "peer address load failed"
             );
             KnownAddresses::new()

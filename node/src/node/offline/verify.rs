@@ -224,7 +224,7 @@ fn is_without_entries(state_dir: &Path) -> bool {
 
 /// Applies the entries that the state lacks. `None` if the state does not open, which [`verify_state`] reports.
 fn verify_apply(state_dir: &Path, log: &Wal) -> Option<Finding> {
-    const WAY_OUT: &str = "docs/runbooks/entry-cannot-be-applied.md";
+    const WAY_OUT: &str = "docs/runbooks/member-exits.md#all-members-exit";
     let engine = RocksEngineFactory::default().open_read_only(state_dir).ok()?;
     let view = engine.view();
     Some(match offline::replay(&mut Overlay::new(&*view), log) {

@@ -66,7 +66,12 @@ impl StoppedMember<'_> {
 
     async fn stay<T>(&self, replacement: ClusterReplacement) -> T {
         let by = replacement.to_string();
-        tracing::error!(event = "restore", by, doc = "docs/runbooks/cluster-replaced.md", "cluster replaced");
+        tracing::error!(
+            event = "restore",
+            by,
+            doc = "docs/runbooks/wrong-data.md#cluster-replaced",
+            "cluster replaced"
+        );
         self.status.set_waiting(CLUSTER_REPLACED, format!("the restored cluster {by} has taken its place"));
         let (record, identity) = (Arc::clone(&self.resolved.bootstrap_record), &self.resolved.identity);
         self.router.replace(bootstrap_peer_routes(record, identity, self.acknowledged, Some(replacement)));

@@ -148,8 +148,8 @@ impl Flusher {
         let truncated = rt::block_in_place(|| log.truncate_after(Some(previous))).await;
         truncated.map_err(|error| io::Error::other(error.to_string()))?;
         sometimes!(UncommittedEntryDropped);
-        tracing::warn!(%entry, doc = "docs/runbooks/raft-log-corrupt.md", "uncommitted log entry dropped");
-        self.halt.restart("a corrupt log entry was never committed", "docs/runbooks/raft-log-corrupt.md");
+        tracing::warn!(%entry, doc = "docs/runbooks/corruption.md#raft-log", "uncommitted log entry dropped");
+        self.halt.restart("a corrupt log entry was never committed", "docs/runbooks/corruption.md#raft-log");
         Err(io::Error::other("log truncated"))
     }
 
@@ -178,14 +178,14 @@ impl Flusher {
                 tracing::warn!(
                     took = ?took,
                     "expected-duration" = ?SLOW_SYNC,
-                    doc = "docs/runbooks/disk-stall.md",
+                    doc = "docs/runbooks/bad-disk.md#stalls",
                     "slow fdatasync"
                 );
             }
             let Err(error @ WalError::NoSpace { .. }) = synced else { break synced };
             if !std::mem::replace(&mut is_reported, true) {
                 sometimes!(LogWaitedForSpace);
-                tracing::error!(%error, doc = "docs/runbooks/log-disk-full.md", "disk full, log writes waiting");
+                tracing::error!(%error, doc = "docs/runbooks/disk-full.md", "disk full, log writes waiting");
             }
             if queue.is_closed() {
                 // The node is stopping. These entries were never acknowledged.
@@ -238,7 +238,7 @@ impl Flusher {
         if put_back.is_some()
             && let Some(upto) = self.log.next_purgeable()
         {
-            tracing::warn!(%upto, reason = "disk full", doc = "docs/runbooks/log-disk-full.md", "raft log purged");
+            tracing::warn!(%upto, reason = "disk full", doc = "docs/runbooks/disk-full.md", "raft log purged");
             self.unreadable.purged_early(upto);
             let purging = rt::block_in_place(|| allow_no_space(self.log.purge(upto)));
             purging.await.map_err(|error| io::Error::other(error.to_string()))?;

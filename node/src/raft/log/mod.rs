@@ -232,7 +232,7 @@ async fn run_preallocation(log: Weak<Wal>, halt: Halt) {
                 // Log each reason once.
                 let why = Some(error.to_string());
                 if logged_error != why {
-                    tracing::warn!(%error, doc = "docs/runbooks/failed-writes.md", "wal preallocation failed");
+                    tracing::warn!(%error, doc = "docs/runbooks/bad-disk.md#failed-writes", "wal preallocation failed");
                     logged_error = why;
                 }
                 PREALLOCATION_INTERVAL

@@ -74,7 +74,7 @@ impl PurgeHold {
             } else {
                 return true;
             };
-        let doc = "docs/runbooks/archive-gap.md";
+        let doc = "docs/runbooks/archive.md#gap";
         tracing::warn!(event = "archive", %upto, reason, doc, "raft log not kept for the archive");
         false
     }

@@ -84,7 +84,7 @@ impl SnapshotFallback {
         drop(list);
         // Logs once until the next purge, because one damaged file can have thousands of entries.
         if is_first {
-            let doc = "docs/runbooks/raft-log-corrupt.md";
+            let doc = "docs/runbooks/corruption.md#raft-log";
             tracing::error!(event = "damage", %log_id, doc, "applied log entry unreadable");
         }
         if is_new {

@@ -180,7 +180,7 @@ impl Acknowledged {
     /// Halts the node because a majority of the voters belongs to another history.
     pub fn halt_on_mismatch(&self, other: HistoryMismatch) {
         if let Some((_, halt)) = self.own_log.get() {
-            halt.trigger(&format!("{other}; see docs/runbooks/cluster-bootstrapped-twice.md"));
+            halt.trigger(&format!("{other}; see docs/runbooks/wrong-data.md#bootstrapped-twice"));
         }
     }
 
@@ -322,7 +322,7 @@ impl Acknowledged {
                 name = self.names.lock().get(&member),
                 on_disk = %what.on_disk,
                 acknowledged = %what.acknowledged,
-                doc = "docs/runbooks/stale-data-directory.md",
+                doc = "docs/runbooks/wrong-data.md#stale-directory",
                 "stale data directory detected"
             );
         }
@@ -360,7 +360,7 @@ impl Acknowledged {
     pub fn check_or_halt(&self, record: &peer::Acknowledged) -> Result<(), StaleDisk> {
         let checked = self.check_own(record);
         if let (Err(what), Some((_, halt))) = (&checked, self.own_log.get()) {
-            halt.trigger(&format!("{what}; replace the member, see docs/runbooks/stale-data-directory.md"));
+            halt.trigger(&format!("{what}; replace the member, see docs/runbooks/wrong-data.md#stale-directory"));
         }
         checked
     }

@@ -128,7 +128,7 @@ impl SnapshotFiles {
                 event = "damage",
                 file,
                 %error,
-                doc = "docs/runbooks/state-corrupt.md",
+                doc = "docs/runbooks/corruption.md#state",
                 "checkpoint corrupt"
             );
         }

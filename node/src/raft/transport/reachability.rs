@@ -105,7 +105,7 @@ impl PeerReachability {
                 peer_name,
                 urls = urls.join(","),
                 error = why,
-                doc = "docs/runbooks/peer-unreachable.md",
+                doc = "docs/runbooks/network.md#peer-unreachable",
                 "peer unreachable"
             );
         }

@@ -49,7 +49,7 @@ pub async fn restore_from(
     let result = restore_counting(peers, member, log, corrupt_entries, metrics, &mut restored).await;
     if restored > 0 {
         let (peer_id, peer_name) = (MemberId(member), peers.name_of(MemberId(member)));
-        let doc = "docs/runbooks/raft-log-corrupt.md";
+        let doc = "docs/runbooks/corruption.md#raft-log";
         tracing::warn!(event = "repair", entries = restored, %peer_id, peer_name, doc, "raft log repaired");
     }
     result.map(|()| restored)

@@ -201,7 +201,7 @@ impl Scrubber {
         if has_difference(&result.members) && verified.is_empty() {
             tracing::error!(
                 event = "damage",
-                doc = "docs/runbooks/members-differ.md",
+                doc = "docs/runbooks/corruption.md#members-differ",
                 "members differ without a verified majority"
             );
         }

@@ -281,7 +281,7 @@ fn report_difference(range: &ScrubbedRange) {
         end_key = %range.end.escape_ascii(),
         revision = range.revision,
         metadata = range.is_metadata,
-        doc = "docs/runbooks/members-differ.md",
+        doc = "docs/runbooks/corruption.md#members-differ",
         "members differ"
     );
 }

@@ -27,7 +27,7 @@ impl Attempts {
     /// Logs why the last attempt failed, unless the one before had the same reason, and waits for the next one.
     pub async fn wait(&mut self, error: String) {
         if error != self.reported {
-            tracing::warn!(error, doc = "docs/runbooks/state-corrupt.md", "state repair failed, retrying");
+            tracing::warn!(error, doc = "docs/runbooks/corruption.md#state", "state repair failed, retrying");
             self.reported = error;
         }
         self.retry.wait().await;

@@ -106,7 +106,7 @@ impl StateRepair {
                 if self.has_only_copy() {
                     return self.member.halt().restart(
                         "raft log corrupt on the leader, and no other member has the entry",
-                        "docs/runbooks/raft-log-corrupt.md",
+                        "docs/runbooks/corruption.md#raft-log",
                     );
                 }
                 let mut error = error.to_string();
@@ -127,7 +127,7 @@ impl StateRepair {
             if self.replica().candidacy().needs_restart() {
                 return self.member.halt().restart(
                     "a membership change in the raft log was corrupt at startup",
-                    "docs/runbooks/raft-log-corrupt.md",
+                    "docs/runbooks/corruption.md#raft-log",
                 );
             }
             self.replace_checkpoint();
@@ -374,7 +374,7 @@ impl StateRepair {
             event = "repair",
             source,
             applied_index,
-            doc = "docs/runbooks/state-corrupt.md",
+            doc = "docs/runbooks/corruption.md#state",
             "state repaired"
         );
         Ok(())
@@ -393,7 +393,7 @@ impl StateRepair {
                 rt::sleep(POLL_INTERVAL).await;
             }
             if let Err(error) = checkpoints.make().await {
-                tracing::warn!(%error, doc = "docs/runbooks/failed-writes.md", "checkpoint failed");
+                tracing::warn!(%error, doc = "docs/runbooks/bad-disk.md#failed-writes", "checkpoint failed");
             }
         });
     }

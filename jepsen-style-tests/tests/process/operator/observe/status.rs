@@ -201,7 +201,7 @@ async fn quotas_and_missing_zones_are_problems_before_writes_stop() {
         cluster.kill9(follower);
         cluster.add_flag(follower, &format!("--quota-backend-bytes={quota}"));
         cluster.spawn(follower);
-        expect_status(&all, 10, &["Writes:    yes", &format!("{problem}{}", follower + 1), "nospace-alarm.md"]).await;
+        expect_status(&all, 10, &["Writes:    yes", &format!("{problem}{}", follower + 1), "alarms.md#nospace"]).await;
     }
 }
 

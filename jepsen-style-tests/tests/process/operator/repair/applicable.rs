@@ -161,5 +161,5 @@ async fn status_shows_that_no_member_applies_writes() {
     request.set_timeout(std::time::Duration::from_secs(3));
     KvClient::new(channel(&cluster, leader).await).txn(request).await.expect_err("no member can apply it");
     let endpoints = [format!("--endpoints={}", cluster.endpoints().join(","))];
-    expect_status(&endpoints, 11, &["Writes:    NO", "entry-cannot-be-applied.md"]).await;
+    expect_status(&endpoints, 11, &["Writes:    NO", "member-exits.md#all-members-exit"]).await;
 }

@@ -343,7 +343,7 @@ async fn member_that_differs_and_has_no_peer_serves_no_key_and_is_not_ready() {
     assert!(status == 503 && text.contains("a key differs; the member repairs itself"), "{status} {text}");
     let warnings = cluster.client().topology().await.expect("a topology").warnings.join("\n");
     assert!(warnings.contains("member damaged: n1: state corrupt: a key differs"), "{warnings}");
-    let texts = ["member damaged: n1: state corrupt", "dmesg | tail      # on n1", "state-corrupt.md"];
+    let texts = ["member damaged: n1: state corrupt", "dmesg | tail      # on n1", "corruption.md#state"];
     let status = expect_status(&crate::operator::observe::status::endpoints(&cluster, &[0]), 11, &texts).await;
     (1..3).for_each(|index| cluster.spawn(index));
     cluster.wait_for_log(0, "state repaired").await;

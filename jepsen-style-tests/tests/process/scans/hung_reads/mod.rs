@@ -167,7 +167,11 @@ async fn member_whose_get_hangs_passes_it_on_and_gives_up_leadership() {
     disk.cluster.wait_for_log(disk.leader, r#""read stall""#).await;
     until(LIMIT, "a problem that names the stall", || async {
         let problems = disk.connect().diagnose().await.unwrap().problems;
-        if problems.iter().any(|it| it.doc.ends_with("read-stall.md")) { Ok(()) } else { Err(format!("{problems:?}")) }
+        if problems.iter().any(|it| it.doc.ends_with("bad-disk.md#stalls")) {
+            Ok(())
+        } else {
+            Err(format!("{problems:?}"))
+        }
     })
     .await;
     disk.connect().put("1", "newer").await.unwrap();

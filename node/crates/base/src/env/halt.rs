@@ -63,7 +63,7 @@ impl Halt {
     pub fn trigger(&self, reason: &str) {
         if !self.inner.triggered.swap(true, Ordering::SeqCst) {
             super::sometimes!(NodeHalted);
-            tracing::error!(event = "crash", reason, doc = "docs/runbooks/exit-code-70.md", "node halted");
+            tracing::error!(event = "crash", reason, doc = "docs/runbooks/member-exits.md#halted", "node halted");
             (self.inner.action)(reason);
         }
     }

@@ -224,7 +224,7 @@ impl Inner {
             tracing::warn!(
                 output = self.name,
                 lines = unreported,
-                doc = "docs/runbooks/log-lines-lost.md",
+                doc = "docs/runbooks/machine.md#log-lines-lost",
                 "log lines lost"
             );
         }

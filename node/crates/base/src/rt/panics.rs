@@ -72,7 +72,7 @@ fn log(panic: &PanicHookInfo<'_>) {
         location,
         thread = thread.name(),
         backtrace,
-        doc = "docs/runbooks/exit-code-70.md",
+        doc = "docs/runbooks/member-exits.md#halted",
         "thread panicked"
     );
     LOCATION.set(Some(location));

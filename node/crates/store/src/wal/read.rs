@@ -29,7 +29,7 @@ impl DiskEntry {
     /// Returns what it has logged.
     fn log_corruption(&self) -> (LogId, PathBuf, u64) {
         let (log_id, offset) = (self.record.head.log_id, self.segment.data_at(self.offset));
-        let (file, doc) = (self.segment.path.clone(), "docs/runbooks/raft-log-corrupt.md");
+        let (file, doc) = (self.segment.path.clone(), "docs/runbooks/corruption.md#raft-log");
         tracing::warn!(%log_id, file = %file.display(), offset, doc, "log entry corrupt");
         (log_id, file, offset)
     }

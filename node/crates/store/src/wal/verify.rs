@@ -25,7 +25,7 @@ const META_BYTES_MAX: u64 = 64 * 1024;
 
 fn log_rewritten(path: &Path, part: &str) {
     sometimes!(LogFileRewritten);
-    let doc = "docs/runbooks/raft-log-corrupt.md";
+    let doc = "docs/runbooks/corruption.md#raft-log";
     tracing::warn!(event = "repair", path = %path.display(), part, doc, "raft log file rewritten");
 }
 

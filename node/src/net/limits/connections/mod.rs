@@ -238,7 +238,7 @@ impl Connections {
                 remote_addr = %from,
                 action,
                 suppressed,
-                doc = "docs/runbooks/file-descriptor-limit.md",
+                doc = "docs/runbooks/machine.md#connection-limit",
                 "connection limit reached"
             );
         }

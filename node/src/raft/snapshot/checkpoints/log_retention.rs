@@ -23,7 +23,7 @@ use crate::raft::{MemberEntry, MemberList, RaftStatus, Replica};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const SHORT_DISK: &str = "little free space";
-const DOC: &str = "docs/runbooks/raft-log-size.md";
+const DOC: &str = "docs/runbooks/member-lagging.md#raft-log-size";
 
 #[derive(Default)]
 pub(super) struct RetentionState {

@@ -221,7 +221,7 @@ async fn explain(switchover: &Switchover<'_>, error: &SwitchoverError) -> Failur
     } else if has(|status| status.successor.is_some()) || matches!(error, SwitchoverError::Incomplete(_)) {
         lines.push(
             "Hint: NO CLUSTER IS KNOWN TO ACCEPT WRITES. Repeat the command when both clusters answer. If one is \
-             lost, run `replication promote --force` on the other; see docs/runbooks/no-primary.md"
+             lost, run `replication promote --force` on the other; see docs/runbooks/region-lost.md#no-primary"
                 .to_owned(),
         );
     } else if statuses[0].as_ref().is_err_and(|error| matches!(error, Error::Unavailable { .. })) {

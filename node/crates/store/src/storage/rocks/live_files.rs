@@ -34,7 +34,7 @@ impl RocksEngine {
         if let Err(error) = self.replace_manifest().and_then(|()| check()) {
             return Err(EngineError::Corrupt { detail: format!("{detail}; rewrite failed: {error}") });
         }
-        let doc = "docs/runbooks/state-corrupt.md";
+        let doc = "docs/runbooks/corruption.md#state";
         tracing::warn!(event = "repair", detail, doc, "manifest rewritten from memory");
         Ok(())
     }

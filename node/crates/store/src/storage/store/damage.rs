@@ -116,7 +116,7 @@ impl Damage {
         let (text, disk, marker) = (found.to_text(), Arc::clone(&self.disk), self.marker.clone());
         self.found.set(found).ok()?;
         sometimes!(StateDamageFound);
-        tracing::error!(event = "damage", detail, doc = "docs/runbooks/state-corrupt.md", "state corrupt");
+        tracing::error!(event = "damage", detail, doc = "docs/runbooks/corruption.md#state", "state corrupt");
         Some(move || {
             if let Err(error) = replace_file(&*disk, &marker, |file| file.write_all_at(text.as_bytes(), 0)) {
                 log_unsaved(&marker, &error);

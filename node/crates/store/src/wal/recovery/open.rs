@@ -419,7 +419,7 @@ impl WalOpener<'_> {
                 }
                 EntryRecovery::Corrupt => {
                     sometimes!(CorruptEntryFound);
-                    tracing::warn!(%first, %last, doc = "docs/runbooks/raft-log-corrupt.md", "log entries corrupt");
+                    tracing::warn!(%first, %last, doc = "docs/runbooks/corruption.md#raft-log", "log entries corrupt");
                 }
             }
         }
