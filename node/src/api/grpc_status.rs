@@ -1,7 +1,6 @@
 //! Maps all errors to gRPC statuses.
 //!
-//! Codes and texts are those of etcd (`api/v3rpc/rpctypes`), because clients match on them and retry by code. Errors
-//! that etcd lacks start with `holdfast:`. Details of etcd's errors are in the metadata [`DETAIL`].
+//! Codes and texts are in the table of [`Reason`]. Details of etcd's errors are in the metadata [`DETAIL`].
 //!
 //! A write with unknown outcome never gets a status that means it failed.
 
@@ -9,8 +8,10 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use holdfast_proto::log::Rejection;
-use holdfast_proto::log::rejection::Reason;
-use holdfast_proto::metadata::{DETAIL, NOT_PROPOSED, RETRY_AFTER_MS};
+use holdfast_proto::log::rejection::Reason as RejectionReason;
+use holdfast_proto::metadata::{DETAIL, NOT_PROPOSED, REASON, RETRY_AFTER_MS};
+pub use holdfast_proto::reason::statuses::*;
+use holdfast_proto::reason::{Origin, Reason};
 use holdfast_store::auth::AccessError;
 use holdfast_store::mvcc::ReadError;
 use holdfast_store::state::ReadTxnError;
@@ -28,114 +29,6 @@ use crate::raft::{MemberChangeError, PeerError};
 const OVERLOAD_RETRY_AFTER: Duration = Duration::from_millis(250);
 /// A detail may name a key, and gRPC libraries reject metadata of over 8 KiB.
 const DETAIL_CHARS_MAX: usize = 512;
-
-macro_rules! texts {
-    ($($name:ident = $code:ident, $text:literal;)*) => {
-        $(pub fn $name() -> Status { Status::new(Code::$code, $text) })*
-
-        #[cfg(test)]
-        const TEXTS: &[(fn() -> Status, Code, &str)] = &[$(($name, Code::$code, $text)),*];
-    };
-}
-
-texts! {
-    key_not_provided = InvalidArgument, "etcdserver: key is not provided";
-    key_not_found = InvalidArgument, "etcdserver: key not found";
-    value_provided = InvalidArgument, "etcdserver: value is provided";
-    lease_provided = InvalidArgument, "etcdserver: lease is provided";
-    too_many_operations = InvalidArgument, "etcdserver: too many operations in txn request";
-    duplicate_key = InvalidArgument, "etcdserver: duplicate key given in txn request";
-    invalid_sort_option = InvalidArgument, "etcdserver: invalid sort option";
-    request_too_large = InvalidArgument, "etcdserver: request is too large";
-    stream_sorted = Unimplemented, "RangeStream does not support custom sort orders";
-    stream_filtered = Unimplemented, "RangeStream does not support revision filters";
-    bad_member_urls = InvalidArgument, "etcdserver: given member URLs are invalid";
-    bad_guard = InvalidArgument,
-        "holdfast: invalid guard: need key or name, and token > 0";
-    bad_downgrade_version = InvalidArgument, "etcdserver: wrong downgrade target version format";
-    bad_downgrade_target = InvalidArgument, "etcdserver: invalid downgrade target version";
-    user_empty = InvalidArgument, "etcdserver: user name is empty";
-    role_empty = InvalidArgument, "etcdserver: role name is empty";
-    auth_failed = InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
-    old_auth_revision = InvalidArgument, "etcdserver: revision of auth store is old";
-    permission_not_given = InvalidArgument, "etcdserver: permission not given";
-    invalid_auth_management = InvalidArgument, "etcdserver: invalid auth management";
-    password_too_long = InvalidArgument, "holdfast: password longer than 72 bytes";
-    key_reused = InvalidArgument, "holdfast: idempotency key reused with another request";
-    compacted = OutOfRange, "etcdserver: mvcc: required revision has been compacted";
-    future_revision = OutOfRange, "etcdserver: mvcc: required revision is a future revision";
-    lease_ttl_too_large = OutOfRange, "etcdserver: too large lease TTL";
-    no_space = ResourceExhausted, "etcdserver: mvcc: database space exceeded";
-    too_many_requests = ResourceExhausted, "etcdserver: too many requests";
-    response_too_large = ResourceExhausted, "holdfast: response too large; request fewer keys";
-    records_full = ResourceExhausted, "holdfast: too many idempotency records";
-    last_data_voter = FailedPrecondition, "holdfast: last voter with data; add another one first";
-    storage_limit = ResourceExhausted, "holdfast: storage limit reached";
-    lease_not_found = NotFound, "etcdserver: requested lease not found";
-    member_not_found = NotFound, "etcdserver: member not found";
-    unknown_service = NotFound, "holdfast: unknown service";
-    lease_exists = FailedPrecondition, "etcdserver: lease already exists";
-    member_id_exists = FailedPrecondition, "etcdserver: member ID already exist";
-    peer_urls_exist = FailedPrecondition, "etcdserver: Peer URLs already exists";
-    too_few_started = FailedPrecondition, "etcdserver: re-configuration failed due to not enough started members";
-    not_a_learner = FailedPrecondition, "etcdserver: can only promote a learner member";
-    learner_not_ready = FailedPrecondition,
-        "etcdserver: can only promote a learner member which is in sync with leader";
-    too_many_learners = FailedPrecondition, "etcdserver: too many learner members in cluster";
-    not_leader = FailedPrecondition, "etcdserver: not leader";
-    bad_transferee = FailedPrecondition, "etcdserver: bad leader transferee";
-    rejected_by_learner = FailedPrecondition, "etcdserver: rpc not supported for learner";
-    unknown_method = Unknown, "etcdserver: unknown method";
-    fenced = FailedPrecondition, "holdfast: fencing token rejected";
-    feature_level_unsupported = FailedPrecondition, "holdfast: feature level not supported by all members";
-    outcome_no_longer_known = FailedPrecondition, "holdfast: outcome no longer known";
-    policy_rejected = FailedPrecondition, "holdfast: policy not changed";
-    not_primary = FailedPrecondition, "holdfast: this cluster is not the primary";
-    replication_rejected = FailedPrecondition, "holdfast: role not changed";
-    migration_rejected = FailedPrecondition, "holdfast: rejected by the migration";
-    cutover_undone = Aborted, "holdfast: cut-over undone";
-    needs_cutover = FailedPrecondition,
-        "holdfast: not possible before the cut-over of the migration; until then, change users at its source";
-    keys_need_cutover = FailedPrecondition, "holdfast: idempotency keys need the cut-over of the migration";
-    guards_need_cutover = FailedPrecondition, "holdfast: guards need the cut-over of the migration";
-    migration_aborted = FailedPrecondition, "holdfast: the migration to this cluster was aborted; use its source";
-    migration_failed = FailedPrecondition, "holdfast: the migration to this cluster has failed; use its source";
-    switched_off = FailedPrecondition, "holdfast: switched off";
-    root_user_missing = FailedPrecondition, "etcdserver: root user does not exist";
-    root_role_missing = FailedPrecondition, "etcdserver: root user does not have root role";
-    user_exists = FailedPrecondition, "etcdserver: user name already exists";
-    user_not_found = FailedPrecondition, "etcdserver: user name not found";
-    role_exists = FailedPrecondition, "etcdserver: role name already exists";
-    role_not_found = FailedPrecondition, "etcdserver: role name not found";
-    role_not_granted = FailedPrecondition, "etcdserver: role is not granted to the user";
-    permission_not_granted = FailedPrecondition, "etcdserver: permission is not granted to the role";
-    auth_not_enabled = FailedPrecondition, "etcdserver: authentication is not enabled";
-    verify_only = FailedPrecondition, "holdfast: cannot issue tokens: no priv-key";
-    permission_denied = PermissionDenied, "etcdserver: permission denied";
-    invalid_auth_token = Unauthenticated, "etcdserver: invalid auth token";
-    corrupt = DataLoss, "etcdserver: corrupt cluster";
-    no_leader = Unavailable, "etcdserver: no leader";
-    leader_changed = Unavailable, "etcdserver: leader changed";
-    stopped = Unavailable, "etcdserver: server stopped";
-    timed_out = Unavailable, "etcdserver: request timed out";
-    outcome_unknown = Unavailable, "etcdserver: request timed out, possibly due to connection lost";
-    unhealthy_cluster = Unavailable, "etcdserver: unhealthy cluster";
-    lagging = Unavailable, "holdfast: this member is lagging; retry";
-    // Not `server stopped`, after which the Go client gives up a single renewal.
-    removed = Unavailable, "holdfast: member removed from cluster; use another";
-    leaderless = Unavailable, "holdfast: this member has no leader; use another";
-    learner = Unavailable, "holdfast: this member is a learner; use another";
-    seeding = Unavailable, "holdfast: this secondary is importing a base of its primary; use the primary";
-    copying = Unavailable, "holdfast: this cluster is copying the source of its migration; use the source";
-    source_unavailable = Unavailable, "holdfast: the source of the migration is unavailable";
-    upstream_lost = Unavailable, "holdfast: stream from another member ended; retry";
-    change_in_progress = Unavailable, "holdfast: membership change in progress; retry later";
-    no_election_leader = Unknown, "election: no leader";
-    not_election_leader = Unknown, "election: not leader";
-    leader_missing = Unknown, "\"leader\" field must be provided";
-    session_expired = Unknown, "mutex: session is expired";
-    unexpected_outcome = Internal, "holdfast: unexpected apply result (bug)";
-}
 
 /// Replaces `From` for the errors of `holdfast_store`, which does not depend on gRPC.
 pub trait IntoStatus {
@@ -178,7 +71,7 @@ pub fn is_auth_failure(status: &Status) -> bool {
     match status.code() {
         Code::PermissionDenied | Code::Unauthenticated => true,
         Code::InvalidArgument => {
-            [user_empty, auth_failed, old_auth_revision].iter().any(|text| text().message() == status.message())
+            matches!(Reason::of(status), Some(Reason::UserEmpty | Reason::AuthFailed | Reason::OldAuthRevision))
         }
         _ => false,
     }
@@ -187,40 +80,40 @@ pub fn is_auth_failure(status: &Status) -> bool {
 /// Status of a command that apply rejected.
 pub fn from_rejection(rejection: &Rejection) -> Status {
     match rejection.reason() {
-        Reason::KeyNotFound => key_not_found(),
-        Reason::LeaseNotFound => lease_not_found(),
-        Reason::LeaseExists => lease_exists(),
-        Reason::Compacted => compacted(),
-        Reason::FutureRevision => future_revision(),
-        Reason::NoSpace => no_space(),
-        Reason::Corrupt => corrupt(),
-        Reason::ChecksumMismatch => with_detail(&corrupt(), &rejection.detail),
-        Reason::Fenced => with_detail(&fenced(), &rejection.detail),
-        Reason::AuthUserEmpty => user_empty(),
-        Reason::AuthOldRevision => old_auth_revision(),
-        Reason::AuthPermissionDenied => permission_denied(),
-        Reason::AuthRootUserNotExist => root_user_missing(),
-        Reason::AuthRootRoleNotGranted => root_role_missing(),
-        Reason::AuthUserExists => user_exists(),
-        Reason::AuthUserNotFound => user_not_found(),
-        Reason::AuthRoleExists => role_exists(),
-        Reason::AuthRoleNotFound => role_not_found(),
-        Reason::AuthRoleEmpty => role_empty(),
-        Reason::AuthRoleNotGranted => role_not_granted(),
-        Reason::AuthPermissionNotGranted => permission_not_granted(),
-        Reason::AuthPermissionNotGiven => permission_not_given(),
-        Reason::AuthInvalidManagement => invalid_auth_management(),
-        Reason::FeatureLevelUnsupported => with_detail(&feature_level_unsupported(), &rejection.detail),
-        Reason::KeyReused => with_detail(&key_reused(), &rejection.detail),
-        Reason::OutcomeNoLongerKnown => with_detail(&outcome_no_longer_known(), &rejection.detail),
-        Reason::RecordsFull => with_detail(&records_full(), &rejection.detail),
-        Reason::StorageLimit => with_detail(&storage_limit(), &rejection.detail),
-        Reason::PolicyRejected => with_detail(&policy_rejected(), &rejection.detail),
-        Reason::NotPrimary => not_primary(),
-        Reason::SwitchedOff => with_detail(&switched_off(), &rejection.detail),
-        Reason::SourceDiffers => with_detail(&migration_rejected(), &rejection.detail),
-        Reason::ReplicationRejected => with_detail(&replication_rejected(), &rejection.detail),
-        Reason::Unspecified => Status::internal(format!("holdfast: rejected: {}", rejection.detail)),
+        RejectionReason::KeyNotFound => key_not_found(),
+        RejectionReason::LeaseNotFound => lease_not_found(),
+        RejectionReason::LeaseExists => lease_exists(),
+        RejectionReason::Compacted => compacted(),
+        RejectionReason::FutureRevision => future_revision(),
+        RejectionReason::NoSpace => no_space(),
+        RejectionReason::Corrupt => corrupt(),
+        RejectionReason::ChecksumMismatch => with_detail(&corrupt(), &rejection.detail),
+        RejectionReason::Fenced => with_detail(&fenced(), &rejection.detail),
+        RejectionReason::AuthUserEmpty => user_empty(),
+        RejectionReason::AuthOldRevision => old_auth_revision(),
+        RejectionReason::AuthPermissionDenied => permission_denied(),
+        RejectionReason::AuthRootUserNotExist => root_user_missing(),
+        RejectionReason::AuthRootRoleNotGranted => root_role_missing(),
+        RejectionReason::AuthUserExists => user_exists(),
+        RejectionReason::AuthUserNotFound => user_not_found(),
+        RejectionReason::AuthRoleExists => role_exists(),
+        RejectionReason::AuthRoleNotFound => role_not_found(),
+        RejectionReason::AuthRoleEmpty => role_empty(),
+        RejectionReason::AuthRoleNotGranted => role_not_granted(),
+        RejectionReason::AuthPermissionNotGranted => permission_not_granted(),
+        RejectionReason::AuthPermissionNotGiven => permission_not_given(),
+        RejectionReason::AuthInvalidManagement => invalid_auth_management(),
+        RejectionReason::FeatureLevelUnsupported => with_detail(&feature_level_unsupported(), &rejection.detail),
+        RejectionReason::KeyReused => with_detail(&key_reused(), &rejection.detail),
+        RejectionReason::OutcomeNoLongerKnown => with_detail(&outcome_no_longer_known(), &rejection.detail),
+        RejectionReason::RecordsFull => with_detail(&records_full(), &rejection.detail),
+        RejectionReason::StorageLimit => with_detail(&storage_limit(), &rejection.detail),
+        RejectionReason::PolicyRejected => with_detail(&policy_rejected(), &rejection.detail),
+        RejectionReason::NotPrimary => not_primary(),
+        RejectionReason::SwitchedOff => with_detail(&switched_off(), &rejection.detail),
+        RejectionReason::SourceDiffers => with_detail(&migration_rejected(), &rejection.detail),
+        RejectionReason::ReplicationRejected => with_detail(&replication_rejected(), &rejection.detail),
+        RejectionReason::Unspecified => Status::internal(format!("holdfast: rejected: {}", rejection.detail)),
     }
 }
 
@@ -279,19 +172,11 @@ pub fn starting(step: &str) -> Status {
 }
 
 pub fn state_corrupt() -> Status {
-    local_failure("holdfast: state corrupt on this member; use another")
-}
-
-fn log_corrupt() -> Status {
-    local_failure("holdfast: raft log corrupt on this member; use another")
-}
-
-fn paused() -> Status {
-    local_failure("holdfast: disk almost full on this member; use another")
+    local_failure(Reason::MemberStateCorrupt)
 }
 
 pub fn replaying() -> Status {
-    local_failure("holdfast: this member is replaying its log; use the endpoint of another")
+    local_failure(Reason::MemberReplaying)
 }
 
 /// Whether this member's own state or log caused the error, so that another member can answer. Proposals never fail
@@ -300,8 +185,8 @@ pub fn is_local_failure(status: &Status) -> bool {
     PeerError::of(status) == Some(PeerError::LocalFailure)
 }
 
-fn local_failure(text: &str) -> Status {
-    PeerError::LocalFailure.attach_to(Status::unavailable(text))
+fn local_failure(reason: Reason) -> Status {
+    PeerError::LocalFailure.attach_to(reason.to_status())
 }
 
 impl IntoStatus for ReadTxnError {
@@ -374,8 +259,8 @@ impl From<RequestError> for Status {
             RequestError::NoSpace { disks } => with_detail(&no_space(), &disks),
             RequestError::DeadlineExceeded => timed_out(),
             RequestError::OutcomeUnknown => outcome_unknown(),
-            RequestError::LogCorrupt => log_corrupt(),
-            RequestError::Paused => paused(),
+            RequestError::LogCorrupt => local_failure(Reason::MemberLogCorrupt),
+            RequestError::Paused => local_failure(Reason::MemberDiskFull),
             RequestError::Read(error) => error.into_status(),
             RequestError::Member(rejection) => rejection.into(),
             RequestError::Stopped(_) => stopped(),
@@ -392,22 +277,22 @@ pub fn overloaded() -> Status {
 
 /// Whether the status is that of [`overloaded`], and not of a tenant's limit.
 pub fn is_overloaded(status: &Status) -> bool {
-    static TEXT: LazyLock<String> = LazyLock::new(|| too_many_requests().message().to_owned());
-    status.message() == *TEXT && !status.metadata().contains_key(DETAIL)
+    Reason::of(status) == Some(Reason::TooManyRequests) && !status.metadata().contains_key(DETAIL)
 }
 
 pub fn is_compacted(status: &Status) -> bool {
-    status.message() == compacted().message()
+    Reason::of(status) == Some(Reason::Compacted)
 }
 
 pub fn is_switched_off(status: &Status) -> bool {
-    status.code() == Code::FailedPrecondition && status.message().starts_with(switched_off().message())
+    status.code() == Code::FailedPrecondition && Reason::of(status) == Some(Reason::SwitchedOff)
 }
 
 /// Adds `google.rpc.RetryInfo`, and the same as metadata for clients that cannot decode it.
 fn with_retry_hint(status: &Status, retry_after: Duration) -> Status {
     let details = ErrorDetails::with_retry_info(Some(retry_after));
-    let mut status = Status::with_error_details(status.code(), status.message(), details);
+    let metadata = status.metadata().clone();
+    let mut status = Status::with_error_details_and_metadata(status.code(), status.message(), details, metadata);
     status.metadata_mut().insert(RETRY_AFTER_MS, (retry_after.as_micros().div_ceil(1000) as u64).into());
     as_not_proposed(status)
 }
@@ -448,22 +333,23 @@ pub fn as_not_proposed(mut status: Status) -> Status {
 /// After the client's deadline, replaces timeout errors by `context deadline exceeded`, which its own library reports
 /// at the same moment. A write may still have taken effect.
 pub fn as_deadline_exceeded(status: Status) -> Status {
-    let is_about_time = [timed_out(), outcome_unknown()].iter().any(|ours| ours.message() == status.message());
+    let is_about_time = matches!(Reason::of(&status), Some(Reason::TimedOut | Reason::OutcomeUnknown));
     if !is_about_time {
         return status;
     }
-    let metadata = status.metadata().clone();
+    let mut metadata = status.metadata().clone();
+    metadata.remove(REASON);
     Status::with_metadata(Code::DeadlineExceeded, net::deadline_exceeded().message(), metadata)
 }
 
 /// Whether the request may have been executed.
 pub fn is_outcome_unknown(status: &Status) -> bool {
-    status.message() == outcome_unknown().message()
+    Reason::of(status) == Some(Reason::OutcomeUnknown)
 }
 
 /// Whether this node is shutting down, or was removed.
 pub fn is_stopped(status: &Status) -> bool {
-    [stopped(), removed()].iter().any(|ours| ours.message() == status.message())
+    matches!(Reason::of(status), Some(Reason::Stopped | Reason::Removed))
 }
 
 /// The text with its detail, for logs.
@@ -479,7 +365,7 @@ pub fn with_detail(status: &Status, detail: &str) -> Status {
     if detail.is_empty() {
         return status.clone();
     }
-    if status.message().starts_with("holdfast: ") {
+    if Origin::of(status.message()) == Origin::Holdfast {
         return Status::with_metadata(
             status.code(),
             format!("{}: {detail}", status.message()),
@@ -503,21 +389,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn status_texts_are_exact_and_unique() {
-        for (made, code, text) in TEXTS {
-            let status = made();
-            assert_eq!((status.code(), status.message()), (*code, *text));
-            let twice = TEXTS.iter().filter(|(_, _, other)| other == text).count();
-            assert_eq!(twice, 1, "{text}");
-            let beginnings = ["etcdserver: ", "holdfast: ", "election: ", "mutex: ", "\"leader\" ", "RangeStream "];
-            assert!(beginnings.iter().any(|begins| text.starts_with(begins)), "{text}");
+    fn reason_stays_with_details_and_hints() {
+        let limited = RequestError::RateLimited { limit: "a limit".to_owned(), retry_after: Duration::ZERO };
+        for (error, name) in [
+            (RequestError::Overloaded, "too_many_requests"),
+            (limited, "too_many_requests"),
+            (RequestError::SwitchedOff { switch: "tenant".to_owned() }, "switched_off"),
+            (RequestError::NoSpace { disks: "n1".to_owned() }, "no_space"),
+            (RequestError::LogCorrupt, "member_log_corrupt"),
+        ] {
+            assert_eq!(Status::from(error).metadata().get(REASON).unwrap(), name);
         }
+        assert_eq!(Reason::of(&as_deadline_exceeded(timed_out())), None, "the text is no longer that of the reason");
     }
 
     #[test]
     fn details_leave_the_texts_of_etcd_exact() {
         let detail = || "größe\n".to_owned();
-        let mismatch = Rejection { reason: Reason::ChecksumMismatch as i32, detail: detail() };
+        let mismatch = Rejection { reason: RejectionReason::ChecksumMismatch as i32, detail: detail() };
         let limited = Status::from(RequestError::RateLimited { limit: detail(), retry_after: Duration::ZERO });
         assert!(is_overloaded(&overloaded()) && !is_overloaded(&limited));
         for (status, exact) in [
@@ -590,16 +479,22 @@ mod tests {
 
     #[test]
     fn apply_rejections_keep_code_and_text() {
-        let of = |reason: Reason| {
+        let of = |reason: RejectionReason| {
             let status = from_rejection(&Rejection { reason: reason as i32, detail: String::new() });
             (status.code(), status.message().to_owned())
         };
         let expect = |code, text: &str| (code, text.to_owned());
-        assert_eq!(of(Reason::KeyNotFound), expect(Code::InvalidArgument, "etcdserver: key not found"));
-        assert_eq!(of(Reason::LeaseNotFound), expect(Code::NotFound, "etcdserver: requested lease not found"));
-        assert_eq!(of(Reason::LeaseExists), expect(Code::FailedPrecondition, "etcdserver: lease already exists"));
-        assert_eq!(of(Reason::NoSpace), expect(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"));
-        assert_eq!(of(Reason::ChecksumMismatch), expect(Code::DataLoss, "etcdserver: corrupt cluster"));
+        assert_eq!(of(RejectionReason::KeyNotFound), expect(Code::InvalidArgument, "etcdserver: key not found"));
+        assert_eq!(of(RejectionReason::LeaseNotFound), expect(Code::NotFound, "etcdserver: requested lease not found"));
+        assert_eq!(
+            of(RejectionReason::LeaseExists),
+            expect(Code::FailedPrecondition, "etcdserver: lease already exists")
+        );
+        assert_eq!(
+            of(RejectionReason::NoSpace),
+            expect(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
+        );
+        assert_eq!(of(RejectionReason::ChecksumMismatch), expect(Code::DataLoss, "etcdserver: corrupt cluster"));
     }
 
     #[test]

@@ -41,6 +41,12 @@ impl Reason {
         status
     }
 
+    /// Whether `text` is this reason's text without any detail. etcd's clients compare like this.
+    #[doc(hidden)]
+    pub fn is_whole_text(self, text: &str) -> bool {
+        text == self.text()
+    }
+
     /// The rest of `text` from where it quotes this reason's text. The cancellation of a watch has no metadata, and
     /// quotes its error after `rpc error: code = ... desc = `.
     #[doc(hidden)]

@@ -143,7 +143,7 @@ pub fn classify(status: &Status) -> FailureKind {
     }
     match status.code() {
         // A rejected membership change. Any other failure with this code proves nothing.
-        Code::Unavailable if reason == Some(Reason::UnhealthyCluster) => FailureKind::Rejected,
+        Code::Unavailable if Reason::UnhealthyCluster.is_whole_text(status.message()) => FailureKind::Rejected,
         Code::InvalidArgument
         | Code::NotFound
         | Code::AlreadyExists

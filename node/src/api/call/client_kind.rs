@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use holdfast_proto::metadata::{CLIENT_API_VERSION, DETAIL, MIGRATION_API_VERSION};
+use holdfast_proto::metadata::{CLIENT_API_VERSION, DETAIL, MIGRATION_API_VERSION, REASON};
 use http::{HeaderMap, HeaderValue};
 use tonic::Status;
 
@@ -49,6 +49,8 @@ impl ClientKind {
             && status.code() == tonic::Code::Unavailable
         {
             response.insert(Status::GRPC_MESSAGE, NO_CONNECTION);
+            // A reason always fits the text beside it.
+            response.remove(REASON);
             if let Ok(reason) = HeaderValue::from_str(status.message()) {
                 response.entry(DETAIL).or_insert(reason);
             }

@@ -12,9 +12,6 @@ use crate::api::call::shutdown;
 use crate::api::holdfast::operations;
 use crate::api::{ClientKind, grpc_status};
 
-const WITNESS: &str = "holdfast: this member is a witness and has no data; use the endpoint of another";
-const JOINING: &str = "holdfast: this member is joining and has no data yet; use the endpoint of another";
-const CUT_OFF: &str = "holdfast: this member is cut off for a game day; use the endpoint of another";
 const CUT_OFF_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -97,13 +94,13 @@ impl RpcMethod {
         let rejection = if health.has(Condition::Removed) && !is_monitoring {
             grpc_status::removed()
         } else if health.has(Condition::Witness) && !is_for_operators() {
-            Status::unavailable(WITNESS)
+            grpc_status::member_is_witness()
         } else if needs_state && health.has(Condition::Joining) && !health.has(Condition::Removed) {
-            Status::unavailable(JOINING)
+            grpc_status::member_joining()
         } else if !is_monitoring && health.has(Condition::Replaying) {
             grpc_status::replaying()
         } else if rt::injected_fault() == Some(InjectedFault::Isolation) && !is_for_operators() {
-            Status::unavailable(CUT_OFF)
+            grpc_status::member_cut_off()
         } else if learner_policy == LearnerPolicy::Rejected && health.had_recently(Condition::Learner) {
             return Err(grpc_status::rejected_by_learner());
         } else if learner_policy == LearnerPolicy::Rejected && health.has(Condition::NoLeaderYet) && !is_for_operators()

@@ -8,6 +8,7 @@ use holdfast_base::rt;
 use holdfast_base::types::{KeyRange, RequestClass};
 use holdfast_proto::log::Replication;
 use holdfast_proto::metadata::PRIMARY;
+use holdfast_proto::reason::Reason;
 use holdfast_proto::v1::MigrationPhase;
 use holdfast_store::auth::{Caller, RequiredAccess};
 use holdfast_store::policy::is_within_prefix;
@@ -41,7 +42,8 @@ pub fn not_primary(row: &Replication) -> Status {
     let detail = primary.map(|primary| format!(": {state} {primary} at {urls}")).unwrap_or_default();
     let is_recent = rt::wall_unix_ms().abs_diff(row.changed_unix_ms) < REPEATABLE_MS_MAX;
     let code = if is_recent { Code::Unavailable } else { Code::FailedPrecondition };
-    let mut status = Status::new(code, format!("{}{detail}", grpc_status::not_primary().message()));
+    let text = format!("{}{detail}", Reason::NotPrimary.text());
+    let mut status = Reason::NotPrimary.attach_to(Status::new(code, text));
     status.metadata_mut().insert(PRIMARY, urls.parse().unwrap_or(MetadataValue::from_static("")));
     status
 }

@@ -7,6 +7,7 @@
 
 use futures::TryFutureExt as _;
 use holdfast_base::metrics::GrpcMetrics;
+use holdfast_proto::reason::{Origin, Reason};
 use http::{HeaderValue, Request, Response};
 use prost::Message;
 use tonic::body::Body;
@@ -81,7 +82,7 @@ fn choose_compression(mut request: Request<Body>) -> Request<Body> {
 /// Whether the library could not decode a message. Holdfast's own internal errors start with `holdfast: `.
 pub fn is_unreadable(status: &Status) -> bool {
     match status.code() {
-        Code::Internal => !status.message().starts_with("holdfast: "),
+        Code::Internal => Origin::of(status.message()) != Origin::Holdfast,
         _ => too_large_text(status).is_some(),
     }
 }
@@ -96,7 +97,7 @@ fn too_large_text(status: &Status) -> Option<String> {
     let mut numbers = text.split(|letter: char| !letter.is_ascii_digit()).filter(|part| !part.is_empty());
     if status.code() == Code::OutOfRange && text.starts_with("Error, decoded message length too large") {
         let (found, limit) = (numbers.next()?, numbers.next()?);
-        return Some(format!("grpc: received message larger than max ({found} vs. {limit})"));
+        return Some(format!("{} ({found} vs. {limit})", Reason::MessageTooLarge.text()));
     }
     if status.code() == Code::ResourceExhausted && text.starts_with("Error decompressing: size limit") {
         return Some(format!("grpc: received message after decompression larger than max {}", numbers.next()?));

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use holdfast_base::memory::{MemoryShare, Reservation};
 use holdfast_base::rt;
+use holdfast_proto::reason::Reason;
 use tonic::Status;
 
 /// Timeout for receiving one gRPC message.
@@ -72,7 +73,7 @@ impl IncomingMessage {
         };
         self.memory.set(held_bytes);
         if held_bytes > std::mem::replace(&mut self.held_bytes, held_bytes) && self.share.is_exceeded() {
-            return Err(Status::resource_exhausted("etcdserver: too many requests"));
+            return Err(Reason::TooManyRequests.to_status());
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ use holdfast_proto::peer;
 use holdfast_proto::peer::peer_client::PeerClient;
 use holdfast_proto::peer::raft_client::RaftClient;
 use holdfast_proto::peer::repair_client::RepairClient;
+use holdfast_proto::reason::Reason;
 use parking_lot::Mutex;
 use tonic::Status;
 
@@ -196,9 +197,10 @@ impl PeerPool {
         let envelope = envelope.ok_or_else(|| Status::invalid_argument("peer message without envelope"))?;
         if envelope.cluster_id != self.inner.cluster.0 {
             return Err(Status::failed_precondition(format!(
-                "etcdserver: cluster ID mismatch: message of cluster {1}, this member is of cluster {0}",
-                self.inner.cluster,
-                ClusterId(envelope.cluster_id)
+                "{}: message of cluster {}, this member is of cluster {}",
+                Reason::ClusterIdMismatch.text(),
+                ClusterId(envelope.cluster_id),
+                self.inner.cluster
             )));
         }
         if envelope.to_member != self.inner.member_id.0 {

@@ -19,6 +19,7 @@ use holdfast_proto::etcdserverpb::{
     StatusRequest, StatusResponse, TxnRequest,
 };
 use holdfast_proto::log::Migration;
+use holdfast_proto::reason::{Cause, Reason};
 use holdfast_proto::v1::switch::Feature;
 use holdfast_proto::v1::{GetPolicyRequest, SetSwitchRequest, Switch, Tenant, tenant};
 use holdfast_proto::{authorizes_while_fenced, is_version_at_least};
@@ -35,8 +36,11 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether the source has rejected a write with a fence. Also true for a real alarm.
 pub(super) fn is_rejection(status: &Status) -> bool {
-    status.message() == "etcdserver: corrupt cluster"
-        || status.message().starts_with("holdfast: switched off: writes to")
+    match Reason::of(status) {
+        Some(Reason::Corrupt) => true,
+        Some(Reason::SwitchedOff) => Cause::PrefixWritesSwitch.is_in(status.message()),
+        _ => false,
+    }
 }
 
 async fn set(source: &Arc<Source>, id: u64, is_raised: bool, deadline: Deadline) -> Result<(), MigrationError> {

@@ -23,6 +23,7 @@ use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::{self as pb, RangeRequest, ResponseHeader};
 use holdfast_proto::metadata::{CLIENT_API_VERSION, MIGRATION_API_VERSION, NOT_PROPOSED, REQUIRE_LEADER};
 use holdfast_proto::mvccpb::KeyValue;
+use holdfast_proto::reason::{Cause, Origin, Reason};
 use holdfast_proto::v1::policy_client::PolicyClient;
 use holdfast_proto::v1::{self, MigrationPhase, MigrationSource, SourceLogin};
 use holdfast_store::storage::View;
@@ -47,17 +48,16 @@ const PROBE_AGE_MAX: Duration = Duration::from_millis(250);
 const SUSPECT_DELAY: Duration = Duration::from_millis(500);
 /// A larger value is not part of a probe.
 const PROBE_VALUE_BYTES_MAX: usize = 4096;
-const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
-/// Texts of errors that concern the migration's login, and not the request.
-const LOGIN_ERRORS: [&str; 4] =
-    ["invalid auth token", "revision of auth store is old", "user name is empty", "permission denied"];
+/// Errors that concern the migration's login, and not the request.
+const LOGIN_ERRORS: [Reason; 4] =
+    [Reason::InvalidAuthToken, Reason::OldAuthRevision, Reason::UserEmpty, Reason::PermissionDenied];
 
-/// Parts of errors, and what they mean for an operator.
-const LOGIN_HINTS: [(&str, &str); 4] = [
-    ("authentication failed", " (check --from-user and its password)"),
-    ("user name is empty", " (give --from-user)"),
-    ("invalid peer certificate", " (check --from-cacert)"),
-    ("received fatal alert", " (check --from-cert)"),
+/// What an operator should check if the source cannot be reached.
+const LOGIN_HINTS: [(Cause, &str); 4] = [
+    (Cause::Error(Reason::AuthFailed), " (check --from-user and its password)"),
+    (Cause::Error(Reason::UserEmpty), " (give --from-user)"),
+    (Cause::ServerCertificateInvalid, " (check --from-cacert)"),
+    (Cause::AnyTlsAlert, " (check --from-cert)"),
 ];
 
 /// A request with one response.
@@ -157,7 +157,7 @@ pub(super) async fn within<T>(deadline: Deadline, call: impl Future<Output = Res
 }
 
 fn is_login_error(status: &Status) -> bool {
-    status.message().strip_prefix("etcdserver: ").is_some_and(|text| LOGIN_ERRORS.contains(&text))
+    Reason::of(status).is_some_and(|reason| LOGIN_ERRORS.contains(&reason))
 }
 
 /// Whether the source has decided on the request, as each of its members would.
@@ -167,7 +167,7 @@ pub(super) fn is_answer(status: &Status) -> bool {
         Code::Unavailable | Code::Unknown | Code::Internal | Code::DeadlineExceeded | Code::Cancelled => false,
         // This member's own gRPC library uses such codes too.
         _ => {
-            ["etcdserver: ", "holdfast: ", "grpc: "].iter().any(|it| status.message().starts_with(it))
+            matches!(Origin::of(status.message()), Origin::Etcd | Origin::Holdfast | Origin::GrpcGo)
                 && !is_login_error(status)
         }
     }
@@ -176,7 +176,7 @@ pub(super) fn is_answer(status: &Status) -> bool {
 fn was_not_executed(status: &Status) -> bool {
     net::was_never_sent(status)
         || is_login_error(status)
-        || status.message() == "etcdserver: no leader"
+        || Reason::NoLeader.is_whole_text(status.message())
         || status.metadata().contains_key(NOT_PROPOSED)
 }
 
@@ -257,7 +257,7 @@ impl Unreachable {
     fn of(endpoint: &str, status: &Status) -> Self {
         let not_connected = NotConnected::in_causes_of(status);
         let cause = not_connected.map_or_else(|| status.message().to_owned(), ToString::to_string);
-        let hint = LOGIN_HINTS.iter().find(|(text, _)| cause.contains(text)).map_or("", |(_, hint)| hint);
+        let hint = LOGIN_HINTS.iter().find(|(known, _)| known.is_in(&cause)).map_or("", |(_, hint)| hint);
         let are_ports_closed = not_connected.is_some_and(NotConnected::is_port_closed);
         Self { causes: format!("{endpoint}: {cause}{hint}"), are_ports_closed }
     }
@@ -324,7 +324,7 @@ impl Source {
     pub async fn log_in(&self, connection: &Connection, deadline: Deadline) -> Result<Option<String>, Status> {
         let request = pb::AuthenticateRequest { name: self.login.user.clone(), password: self.login.password.clone() };
         match connection.call(request, deadline).await {
-            Err(status) if status.message() == AUTH_NOT_ENABLED => Ok(None),
+            Err(status) if Reason::of(&status) == Some(Reason::AuthNotEnabled) => Ok(None),
             response => Ok(Some(response?.token)),
         }
     }

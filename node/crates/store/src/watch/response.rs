@@ -7,6 +7,7 @@ use holdfast_base::types::Revision;
 use holdfast_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use holdfast_proto::mvccpb;
 use holdfast_proto::mvccpb::event::EventType;
+use holdfast_proto::reason::Reason;
 
 use super::WatchError;
 use super::fragment::fragments;
@@ -17,7 +18,7 @@ use crate::mvcc::{Event, EventKind, RevisionBounds, prev_kv};
 use crate::storage::View;
 
 /// As in etcd.
-pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+pub(super) const COMPACTED: &str = Reason::Compacted.text();
 
 /// Estimated size without events, in bytes.
 const ANSWER_OVERHEAD_BYTES: usize = 128;

@@ -27,6 +27,7 @@ use holdfast_base::types::Condition;
 use holdfast_base::types::Revision;
 use holdfast_proto::etcdserverpb::watch_server::Watch;
 use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse};
+use holdfast_proto::reason::Reason;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tonic::{Request, Response, Status, Streaming};
@@ -129,7 +130,7 @@ impl Watch for WatchService {
 fn as_resumable(status: Status, requires_leader: bool) -> Status {
     if grpc_status::is_overloaded(&status) {
         grpc_status::lagging()
-    } else if !requires_leader && status.message() == grpc_status::no_leader().message() {
+    } else if !requires_leader && Reason::NoLeader.is_whole_text(status.message()) {
         grpc_status::leaderless()
     } else {
         status
