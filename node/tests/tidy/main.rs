@@ -7,6 +7,7 @@
 //! simulator_cfg  where cfg(madsim) is allowed
 //! marks      planted bugs and rare code paths: one syntax, and each name is used
 //! tasks      which tasks may run without supervision
+//! error_texts  no comparison of the text of an error; etcd's texts are in one table
 //! lengths    maximum length of files, functions and lines
 //! structure  maximum size of folders and structs; one caller of a leadership transfer; file names in texts
 //! wording    meaningless names, informal words, panics, to-do marks without an issue, unbiased selects
@@ -25,6 +26,7 @@
 
 mod compatibility;
 mod doc_links;
+mod error_texts;
 mod finding;
 mod importers;
 mod layers;
@@ -50,6 +52,7 @@ const FILE_RULES: &[fn(&Source) -> Vec<Finding>] = &[
     importers::check,
     simulator_cfg::check,
     tasks::check,
+    error_texts::check,
     structure::structs,
     structure::callers,
     lengths::files,
