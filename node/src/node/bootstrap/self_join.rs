@@ -180,6 +180,8 @@ impl<'a> Attempts<'a> {
         let add = format!("`holdfastctl member add {name} --peer-urls {urls}`");
         if rejection == NOT_PROVEN {
             // `member add` would count a second member of this name, and one that is down.
+            let has_moved =
+                former().is_some_and(|it| !it.peer_urls.iter().any(|url| self.joiner.peer_urls.contains(url)));
             let command =
                 if has_moved { format!("`holdfastctl member update {name} --peer-urls {urls}`") } else { add };
             return Ok(Err(format!(
