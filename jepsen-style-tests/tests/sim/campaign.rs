@@ -9,12 +9,14 @@ use holdfast_jepsen::report::Report;
 use holdfast_jepsen::testbed::sim::{self, ActiveMutant};
 use holdfast_jepsen::workload::WorkloadKind;
 
-use crate::number;
+use crate::seeds;
 
 /// Of fault injection in a campaign.
 pub const FAULTS: Duration = Duration::from_secs(20);
 /// From the end of a timeline, when one of several seeds fails.
 const SHOWN_LINES: usize = 60;
+/// For finding a holder that writes after its lock has expired.
+const LOCK_SEEDS_MAX: u64 = 40;
 
 /// Locks expire while their holders still write: nodes, links and clocks fail, and some clients are slow.
 fn lock_campaign(seed: u64, kind: WorkloadKind) -> Report {
@@ -37,27 +39,30 @@ fn lock_campaign(seed: u64, kind: WorkloadKind) -> Report {
 
 #[test]
 fn guarded_writes_under_a_lock_lose_no_update() {
-    let first = number("HOLDFAST_SIM_SEED", 1);
-    let seeds = number("HOLDFAST_SIM_SEEDS", 5);
     let (mut updates, mut fenced) = (0, 0);
-    for seed in first..first + seeds {
+    let mut runs = 0;
+    for seed in seeds().start..seeds().end + LOCK_SEEDS_MAX {
+        // A seed may have no conflict.
+        if seed >= seeds().end && fenced > 0 {
+            break;
+        }
+        runs += 1;
         let report = lock_campaign(seed, WorkloadKind::Lock);
         println!("{report}");
         assert_eq!(report.count("lost updates"), 0, "seed {seed}");
         updates += report.count("updates under the lock");
         fenced += report.count("fenced updates");
     }
-    println!("{seeds} seeds: {updates} updates, {fenced} fenced, none lost");
-    // A single seed may have no conflict.
-    assert!(updates > 0 && (fenced > 0 || seeds < 5), "no write was fenced, so nothing was tested");
+    println!("{runs} seeds: {updates} updates, {fenced} fenced, none lost");
+    assert!(updates > 0 && fenced > 0, "no write was fenced, so nothing was tested");
 }
 
 /// Proves that the test above can fail.
 #[test]
 fn plain_writes_under_a_lock_lose_updates() {
-    let first = number("HOLDFAST_SIM_SEED", 1);
+    let first = seeds().start;
     let loses = |seed: &u64| lock_campaign(*seed, WorkloadKind::PlainLock).count("lost updates") > 0;
-    assert!((first..first + 20).any(|seed| loses(&seed)), "20 seeds without fencing tokens lost no update");
+    assert!((first..first + LOCK_SEEDS_MAX).any(|seed| loses(&seed)), "no update was lost without fencing tokens");
 }
 
 pub fn kind_of(seed: u64) -> WorkloadKind {
@@ -117,8 +122,7 @@ fn run_campaigns(test: &str, plan_of: fn(u64) -> FaultPlan) {
 
 /// `test` selects the caller in `make sim`.
 fn sweep(test: &str, campaign: impl Fn(u64) -> sim::CampaignResult + Sync) {
-    let first = number("HOLDFAST_SIM_SEED", 1);
-    let seeds: Vec<u64> = (first..first + number("HOLDFAST_SIM_SEEDS", 5)).collect();
+    let seeds: Vec<u64> = seeds().collect();
     let alone = seeds.len() == 1;
     let summary = sim::sweep_seeds(&seeds, campaign, |seed, outcome| {
         match &outcome.report {

@@ -8,8 +8,10 @@ mod campaign;
 mod determinism;
 #[cfg(feature = "mutants")]
 mod mutants;
+mod probes;
 mod scenarios;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use holdfast_jepsen::testbed::sim;
@@ -23,17 +25,28 @@ fn number(name: &str, default: u64) -> u64 {
     }
 }
 
+fn seeds() -> Range<u64> {
+    let first = number("HOLDFAST_SIM_SEED", 1);
+    first..first + number("HOLDFAST_SIM_SEEDS", 5)
+}
+
 fn under_many_seeds<F, Fut>(scenario: F)
 where
     F: Fn(sim::Trace) -> Fut + Copy + Send + 'static,
     Fut: Future<Output = ()> + 'static,
 {
-    let first = number("HOLDFAST_SIM_SEED", 1);
-    let seeds = number("HOLDFAST_SIM_SEEDS", 5);
-    for seed in first..first + seeds {
-        let trace = sim::run(seed, SCENARIO_TIMEOUT, scenario);
+    under_many_seeds_for(SCENARIO_TIMEOUT, scenario);
+}
+
+fn under_many_seeds_for<F, Fut>(limit: Duration, scenario: F)
+where
+    F: Fn(sim::Trace) -> Fut + Copy + Send + 'static,
+    Fut: Future<Output = ()> + 'static,
+{
+    for seed in seeds() {
+        let trace = sim::run(seed, limit, scenario);
         println!("seed {seed}: {}", trace.tail(1).trim());
-        if seeds == 1 {
+        if seeds().count() == 1 {
             println!("{}", trace.text());
         }
     }

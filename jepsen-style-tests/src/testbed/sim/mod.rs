@@ -22,6 +22,7 @@ pub mod members;
 pub mod migration;
 mod object_store;
 mod power_loss;
+pub mod reached_probes;
 mod region;
 mod regions;
 mod seed_sweep;
@@ -117,6 +118,9 @@ where
         Err(panic) => panic.downcast_ref::<&str>().map(|message| (*message).to_owned()).unwrap_or_default(),
     });
     let RunStats { probes, simulated, cpu, bug_reached } = gathered.lock().clone();
+    if mutant.0.is_none() && panic.is_none() {
+        reached_probes::append(&probes);
+    }
     ScenarioRun { trace, panic, probes, simulated, cpu, mutant_reached: bug_reached }
 }
 

@@ -50,7 +50,7 @@ pub async fn commit_piggyback(trace: Trace) {
 
 /// Proposes each put just after the commit of the last one. Returns how many commits had no message of their own.
 async fn write_burst(cluster: &SimCluster, leader: usize) -> u64 {
-    let _earlier = probe::take();
+    let earlier = probe::count(Probe::CommitPiggybacked);
     let burst = cluster.on_node(leader, Duration::from_secs(5), |node| async move {
         let (replica, put) = (node.member().replica(), PutRequest { key: KEY.into(), ..PutRequest::default() });
         let batch = Batch { commands: vec![command::put(put)], ..Batch::default() };
@@ -64,7 +64,7 @@ async fn write_burst(cluster: &SimCluster, leader: usize) -> u64 {
         }
     });
     burst.await.expect("the burst ends");
-    probe::take().get(&Probe::CommitPiggybacked).copied().unwrap_or(0)
+    probe::count(Probe::CommitPiggybacked) - earlier
 }
 
 #[test]

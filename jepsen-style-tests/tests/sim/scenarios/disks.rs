@@ -211,7 +211,7 @@ pub async fn torn_writes(trace: Trace) {
         cluster.restart(follower);
     }
     check_everything(&cluster, &trace, &acked).await;
-    assert!(!probe::take().contains_key(&Probe::CorruptEntryFound), "a power loss left a corrupt entry");
+    assert_eq!(probe::count(Probe::CorruptEntryFound), 0, "a power loss left a corrupt entry");
 }
 
 #[test]

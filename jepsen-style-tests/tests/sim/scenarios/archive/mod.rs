@@ -13,14 +13,14 @@ use holdfast_base::env::CrashPolicy;
 use holdfast_base::rt;
 use holdfast_base::types::Revision;
 use holdfast_jepsen::testbed::sim::archive::{ArchiveCopy, busy_settings_in, read, settings, status};
-use holdfast_jepsen::testbed::sim::{self, ClusterOptions, Region, SimCluster, StoreFaults, Trace};
+use holdfast_jepsen::testbed::sim::{ClusterOptions, Region, SimCluster, StoreFaults, Trace};
 use holdfast_node::archive::{ArchiveSettings, StoreError};
 use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_proto::v1::RestoreTarget;
 use madsim::rand::{Rng as _, thread_rng};
 use madsim::time::{Instant, sleep};
 
-use crate::{SCENARIO_TIMEOUT, number, under_many_seeds};
+use crate::{SCENARIO_TIMEOUT, number, under_many_seeds, under_many_seeds_for};
 
 /// Every write of a scenario is acknowledged, so this is its whole history.
 #[derive(Default)]
@@ -185,11 +185,8 @@ pub async fn archive_habits(trace: Trace) {
 /// HOLDFAST_SIM_OUTAGE_S=3600 takes the store away for an hour.
 #[test]
 fn archive_outages_under_many_seeds() {
-    let (first, outage) = (number("HOLDFAST_SIM_SEED", 1), Duration::from_secs(number("HOLDFAST_SIM_OUTAGE_S", 20)));
-    for seed in first..first + number("HOLDFAST_SIM_SEEDS", 5) {
-        let trace = sim::run(seed, SCENARIO_TIMEOUT + outage, move |trace| archive_outage(trace, outage));
-        println!("seed {seed}: {}", trace.tail(1).trim());
-    }
+    let outage = Duration::from_secs(number("HOLDFAST_SIM_OUTAGE_S", 20));
+    under_many_seeds_for(SCENARIO_TIMEOUT + outage, move |trace| archive_outage(trace, outage));
 }
 
 #[test]

@@ -56,7 +56,7 @@ async fn check(cluster: &SimCluster, node: NodeIndex, model: &Model) {
     wait_for(cluster, "the count", |cluster| is_counted(cluster).is_some()).await;
     // Until the segments are split.
     sleep(Duration::from_secs(2)).await;
-    let _earlier = probe::take();
+    let earlier = probe::count(Probe::RangeCountedBySegments);
     for (&revision, keys) in model.iter().rev().step_by(3) {
         let (first, end) = (rt::random_u64() % 300, KEYS - rt::random_u64() % 300);
         let all = RangeRequest { key: key(first), range_end: key(end), revision, ..RangeRequest::default() };
@@ -69,7 +69,7 @@ async fn check(cluster: &SimCluster, node: NodeIndex, model: &Model) {
         let scanned = read(RangeRequest { keys_only: true, ..all }).await.kvs.len();
         assert_eq!([counted, paged, scanned], [keys.range(first..end).count(); 3], "{first}..{end} at {revision}");
     }
-    assert!(probe::take().contains_key(&Probe::RangeCountedBySegments));
+    assert!(probe::count(Probe::RangeCountedBySegments) > earlier);
 }
 
 pub async fn counts_across_states(trace: Trace) {

@@ -33,10 +33,10 @@ async fn follower_reads(trace: Trace, zones: &[&str]) {
     let leader = cluster.wait_leader(None).await;
     let (follower, two_suffice) = ((leader + 1) % zones.len(), zones.len() == 3);
 
-    let _earlier = probe::take();
+    let earlier = probe::count(Probe::ReadConfirmedByRequest);
     let (key, value) = acked.last().cloned().expect("something was written");
     assert_eq!(read(&cluster, follower, key).await, Some(Some(value)));
-    assert_eq!(probe::take().contains_key(&Probe::ReadConfirmedByRequest), two_suffice);
+    assert_eq!(probe::count(Probe::ReadConfirmedByRequest) > earlier, two_suffice);
 
     // Heartbeats get no response from now on, while openraft's lease still lasts.
     cluster.isolate(leader);
@@ -86,7 +86,7 @@ async fn read_during_round(trace: Trace, do_rounds_overlap: bool) {
         // Rounds overlap once the link is measured.
         assert_eq!(barrier().await, Some(true));
     }
-    let _earlier = probe::take();
+    let earlier = probe::count(Probe::ReadRoundsOverlap);
 
     // The first round gets its index, and then waits until the leader has applied this put.
     nemesis::set_disk_stalled(cluster.machine_id(leader), true);
@@ -103,7 +103,7 @@ async fn read_during_round(trace: Trace, do_rounds_overlap: bool) {
     };
     let (early, late, ()) = futures::join!(barrier(), late, recovery);
     assert_eq!((early, late), (Some(true), Some(false)));
-    assert_eq!(probe::take().contains_key(&Probe::ReadRoundsOverlap), do_rounds_overlap);
+    assert_eq!(probe::count(Probe::ReadRoundsOverlap) > earlier, do_rounds_overlap);
 }
 
 /// A replaced leader that reaches the others again gets their answers, but no confirmation.

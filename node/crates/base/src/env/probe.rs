@@ -1,5 +1,5 @@
-//! Marks rare paths with [`sometimes!`](crate::sometimes). The simulator reports those that no seed has reached,
-//! because they are untested.
+//! Marks rare paths with [`sometimes!`](crate::sometimes). The simulator's tests fail if no run reaches one of them,
+//! because that path is untested.
 //!
 //! Idea and name come from FoundationDB. Counts are per thread, which is one simulated cluster. No effect in release
 //! builds.
@@ -141,6 +141,11 @@ pub fn note(probe: Probe) {
     if cfg!(debug_assertions) {
         REACHED.with(|reached| *reached.borrow_mut().entry(probe).or_default() += 1);
     }
+}
+
+/// How often this thread has reached the probe.
+pub fn count(probe: Probe) -> u64 {
+    REACHED.with_borrow(|reached| reached.get(&probe).copied().unwrap_or(0))
 }
 
 /// How often this thread reached each probe since the last call.

@@ -9,7 +9,7 @@ use holdfast_base::types::FeatureLevel;
 use holdfast_client::{Client, Limit, Switchover, SwitchoverError, Tenant, Update};
 use holdfast_jepsen::nemesis::{CorruptionTarget, Fault, Stop};
 use holdfast_jepsen::testbed::FaultResult;
-use holdfast_jepsen::testbed::sim::{self, ClusterOptions, Region, Regions, StoreFaults, Trace, archive, eventually};
+use holdfast_jepsen::testbed::sim::{ClusterOptions, Region, Regions, StoreFaults, Trace, archive, eventually};
 use holdfast_node::archive::ArchiveSettings;
 use holdfast_proto::etcdserverpb::AlarmType;
 use holdfast_store::state;
@@ -22,7 +22,7 @@ use super::{
     wait_equal, wait_status,
 };
 use crate::scenarios::changes::wait_within;
-use crate::{SCENARIO_TIMEOUT, number, under_many_seeds};
+use crate::{SCENARIO_TIMEOUT, number, under_many_seeds, under_many_seeds_for};
 
 /// After this time an event is considered not to happen.
 const A_WHILE: Duration = Duration::from_secs(10);
@@ -262,11 +262,8 @@ async fn is_equal_to_new_base(primary: &Client, secondary: &Client) -> bool {
 /// HOLDFAST_SIM_OUTAGE_S=3600 takes the store away for an hour.
 #[test]
 fn store_outage_under_many_seeds() {
-    let (first, outage) = (number("HOLDFAST_SIM_SEED", 1), Duration::from_secs(number("HOLDFAST_SIM_OUTAGE_S", 60)));
-    for seed in first..first + number("HOLDFAST_SIM_SEEDS", 5) {
-        let trace = sim::run(seed, SCENARIO_TIMEOUT + outage, move |trace| store_outage(trace, outage));
-        println!("seed {seed}: {}", trace.tail(1).trim());
-    }
+    let outage = Duration::from_secs(number("HOLDFAST_SIM_OUTAGE_S", 60));
+    under_many_seeds_for(SCENARIO_TIMEOUT + outage, move |trace| store_outage(trace, outage));
 }
 
 #[test]
