@@ -23,9 +23,6 @@
 // Doc comments of generated code come from the `.proto` files, which are not Markdown.
 #![allow(rustdoc::all, clippy::all)]
 
-#[cfg(feature = "encryption")]
-#[doc(hidden)]
-pub mod encryption;
 mod member_role;
 pub mod metadata;
 mod migration;
@@ -33,7 +30,6 @@ mod migration;
 pub mod pem;
 #[doc(hidden)]
 pub mod pod;
-mod progress_line;
 pub mod reason;
 #[doc(hidden)]
 pub mod remedy;
@@ -46,7 +42,6 @@ pub mod status_text;
 pub mod text;
 
 pub use migration::{authorizes_while_fenced, is_fence_id, is_version_at_least};
-pub use progress_line::ProgressLine;
 pub use roles::cluster_text;
 #[cfg(feature = "sizes")]
 pub use text::parse_size;

@@ -18,11 +18,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_backup::encryption::{Key, KeyId, SEAL_BYTES};
 use holdfast_base::codec::checksum::{append_checksum, strip_checksum};
 use holdfast_base::codec::hex;
 use holdfast_base::rt;
 use holdfast_base::types::ClusterId;
-use holdfast_proto::encryption::{Key, KeyId, SEAL_BYTES};
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches};
+use holdfast_backup::ProgressLine;
 use holdfast_base::env::become_owner_of;
 use holdfast_base::rt;
 use holdfast_base::types::{ClusterId, FeatureLevel, MemberRole};
@@ -13,7 +14,6 @@ use holdfast_node::node::first_state::{
     Backup, FirstState, FirstStateError, FirstStateSummary, NewCluster, NewRevisions, Restore, Source,
 };
 use holdfast_node::node::io::Io;
-use holdfast_proto::ProgressLine;
 use holdfast_proto::peer::RestoredUsers;
 
 use super::signals::StopSignals;

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use holdfast_backup::encryption::Key;
 use holdfast_base::env::RealDisk;
 use holdfast_base::types::ByteSize;
 use holdfast_node::archive::read_key_file;
@@ -11,7 +12,6 @@ use holdfast_node::etcd_snapshot::{DigestCheck, SnapshotReader, Summary};
 use holdfast_node::node::first_state::Backup;
 use holdfast_node::node::io::Io;
 use holdfast_node::node::{ReplayStop, save_snapshot};
-use holdfast_proto::encryption::Key;
 
 use super::new_cluster::{self, Destination, NewMember};
 use super::{EXIT_START_FAILED, EXIT_USAGE, print};

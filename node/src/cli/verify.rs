@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
+use holdfast_backup::ProgressLine;
 use holdfast_base::metrics::process_read_bytes;
 use holdfast_base::rt;
 use holdfast_node::node::{Finding, Integrity, bytes_to_verify, verify};
-use holdfast_proto::ProgressLine;
 use holdfast_proto::v1::BackupProgress;
 use tokio::sync::mpsc;
 

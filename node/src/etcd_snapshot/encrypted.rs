@@ -1,12 +1,12 @@
 //! Reads an encrypted snapshot file in place, so that no plain copy is written. The format is in
-//! `holdfast_proto::encryption`.
+//! `holdfast_backup::encryption`.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use holdfast_backup::encryption::{BLOCK_BYTES, FILE_HEADER_BYTES, FILE_MAGIC, FileDecryptor, Key, TAG_BYTES};
 use holdfast_base::env::{Disk, DiskFile, read_file};
-use holdfast_proto::encryption::{BLOCK_BYTES, FILE_HEADER_BYTES, FILE_MAGIC, FileDecryptor, Key, TAG_BYTES};
 
 const STORED_BLOCK_BYTES: u64 = (BLOCK_BYTES + TAG_BYTES) as u64;
 
@@ -88,8 +88,8 @@ impl DiskFile for DecryptedFile {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_backup::encryption::FileEncryptor;
     use holdfast_base::env::{FaultyDisk, OpenMode};
-    use holdfast_proto::encryption::FileEncryptor;
 
     use super::*;
 

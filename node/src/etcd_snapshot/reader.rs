@@ -9,9 +9,9 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_backup::encryption::Key;
 use holdfast_base::env::{Disk, DiskFile, OpenMode};
 use holdfast_base::types::{LeaseId, Revision};
-use holdfast_proto::encryption::Key;
 use holdfast_proto::peer::BackupOrigin;
 use holdfast_proto::{authpb, mvccpb};
 use holdfast_store::auth::AuthState;

@@ -26,9 +26,9 @@ use std::io;
 use std::ops::ControlFlow;
 
 use bytes::{Bytes, BytesMut};
+use holdfast_backup::encryption::{FileEncryptor, Key};
 use holdfast_base::env::DiskFile;
 use holdfast_base::types::Revision;
-use holdfast_proto::encryption::{FileEncryptor, Key};
 use holdfast_proto::peer::Membership;
 use holdfast_store::auth::{self, AuthState};
 use holdfast_store::mvcc::{self, Event, EventKind, EventRevision, ReadError, RevisionBounds};

@@ -14,8 +14,9 @@ struct Crate {
     why: &'static str,
 }
 
-const OURS: [&str; 7] = [
+const OURS: [&str; 8] = [
     "holdfast_proto",
+    "holdfast_backup",
     "holdfast_base",
     "holdfast_store",
     "holdfast_node",
@@ -25,8 +26,13 @@ const OURS: [&str; 7] = [
 ];
 
 /// A crate inside the folder of another one comes before it.
-const CRATES: [Crate; 7] = [
+const CRATES: [Crate; 8] = [
     Crate { folder: "proto/", knows: &["holdfast_proto"], why: "the protocol must not depend on its users" },
+    Crate {
+        folder: "node/crates/backup/",
+        knows: &["holdfast_proto", "holdfast_backup"],
+        why: "holdfastctl uses it, and must not have to compile the server",
+    },
     Crate {
         folder: "node/crates/base/",
         knows: &["holdfast_proto", "holdfast_base"],
@@ -39,13 +45,13 @@ const CRATES: [Crate; 7] = [
     },
     Crate {
         folder: "node/",
-        knows: &["holdfast_proto", "holdfast_base", "holdfast_store", "holdfast_node"],
+        knows: &["holdfast_proto", "holdfast_backup", "holdfast_base", "holdfast_store", "holdfast_node"],
         why: "if the server used its own client, tests could not separate their errors",
     },
     Crate {
         folder: "client/ctl/",
-        knows: &["holdfast_proto", "holdfast_client", "holdfast_ctl"],
-        why: "the command line must use only what applications can use",
+        knows: &["holdfast_proto", "holdfast_backup", "holdfast_client", "holdfast_ctl"],
+        why: "the command line must reach a cluster only as applications can",
     },
     Crate {
         folder: "client/",

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use holdfast_backup::encryption::Key;
 use holdfast_base::codec::hex;
 use holdfast_jepsen::testbed::process::{ProcessCluster, WAIT_TIMEOUT, holdfast_bin, until};
 use holdfast_node::archive::PutMode;
-use holdfast_proto::encryption::Key;
 
 use super::fixture::{Store, archived, ctl, expect, next_second, run_words, started};
 

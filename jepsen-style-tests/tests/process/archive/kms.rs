@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use bytes::Bytes;
-use holdfast_proto::encryption::Key;
+use holdfast_backup::encryption::Key;
 use holdfast_proto::kms::key_management_service_server::{KeyManagementService, KeyManagementServiceServer};
 use holdfast_proto::kms::{
     DecryptRequest, DecryptResponse, EncryptRequest, EncryptResponse, StatusRequest, StatusResponse,

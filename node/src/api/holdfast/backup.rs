@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_backup::encryption::Key;
 use holdfast_base::metrics::RpcKind::{ServerStream, Unary};
 use holdfast_base::rt;
 use holdfast_proto::archive::archiver_server::Archiver as ArchiverApi;
 use holdfast_proto::archive::{ExchangeRequest, FindRequest, FindResponse, KeysRequest, MemberState};
-use holdfast_proto::encryption::Key;
 use holdfast_proto::text::{exact_utc_text, utc_text};
 use holdfast_proto::v1::backup_server::Backup;
 use holdfast_proto::v1::backup_update::Update;

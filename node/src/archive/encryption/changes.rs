@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use holdfast_backup::encryption::Key;
 use holdfast_proto::archive::{DataKey, KeyringHeader, WrappedKey};
-use holdfast_proto::encryption::Key;
 use holdfast_proto::v1::doctor_check::Result as CheckResult;
 use holdfast_proto::v1::keyring_request::Action;
 use holdfast_proto::v1::{DoctorCheck, KeyringListing, KeyringRequest};

@@ -10,10 +10,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use holdfast_backup::encryption::{Key, KeyId};
 use holdfast_base::codec::hex;
 use holdfast_base::rt;
 use holdfast_proto::archive::{self as wire, DataKey, DataKeys, KeyringHeader, WrappedKey};
-use holdfast_proto::encryption::{Key, KeyId};
 use holdfast_proto::v1::MasterKey;
 use prost::Message as _;
 

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_backup::encryption::Key;
 use holdfast_base::env::{Disk, read_file};
 use holdfast_base::rt;
 use holdfast_proto::archive::WrappedKey;
-use holdfast_proto::encryption::Key;
 use holdfast_proto::v1::{MasterKey, MemberKeys};
 
 use super::keyring::{MASTER_KEYS_MAX, master_of};

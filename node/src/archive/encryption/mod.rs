@@ -23,10 +23,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_backup::encryption::{Key, KeyId};
 use holdfast_base::env::Disk;
 use holdfast_base::rt;
 use holdfast_proto::archive::WrappedKey;
-use holdfast_proto::encryption::{Key, KeyId};
 use tokio::sync::Mutex;
 
 use self::keyring::{KEYRING, Keyring};

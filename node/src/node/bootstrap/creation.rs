@@ -187,7 +187,7 @@ fn snapshot_keys(
     disk: &dyn Disk,
     file: &Path,
     key_file: Option<PathBuf>,
-) -> Result<Vec<holdfast_proto::encryption::Key>, String> {
+) -> Result<Vec<holdfast_backup::encryption::Key>, String> {
     match key_file {
         _ if !is_encrypted(disk, file) => Ok(Vec::new()),
         Some(key_file) => read_key_file(disk, &key_file),

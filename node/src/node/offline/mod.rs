@@ -8,9 +8,9 @@ pub(crate) mod verify;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_backup::encryption::Key;
 use holdfast_base::env::{Disk as _, RealDisk, ScratchDisk, replace_file};
 use holdfast_base::types::{LogId, Revision};
-use holdfast_proto::encryption::Key;
 use holdfast_store::mvcc::{self, Overlay};
 use holdfast_store::state;
 use holdfast_store::storage::{RocksEngineFactory, Store};

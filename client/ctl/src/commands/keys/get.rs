@@ -1,7 +1,7 @@
 //! `get`. Transactions use the same arguments.
 
 use clap::Args;
-use holdfast_client::proto::ProgressLine;
+use holdfast_backup::ProgressLine;
 use holdfast_client::{Get, Order, Priority, SortBy};
 
 use crate::failure::{Failure, warn};

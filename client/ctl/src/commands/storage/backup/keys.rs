@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use holdfast_backup::encryption::Key;
 use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::keyring_request::Action;
 use holdfast_client::proto::v1::{KeyringListing, KeyringRequest, MasterKey};
-use holdfast_proto::encryption::Key;
 
 use crate::failure::{Failure, warn};
 use crate::output::age::when;

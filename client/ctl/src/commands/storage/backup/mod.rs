@@ -8,12 +8,13 @@ mod output;
 use std::path::{Path, PathBuf};
 
 use clap::{Subcommand, ValueEnum};
+use holdfast_backup::ProgressLine;
 use holdfast_client::Client;
 use holdfast_client::proto::text::parse_past_time;
+use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::doctor_check::Result as CheckResult;
 use holdfast_client::proto::v1::verify_archive_request::Level;
 use holdfast_client::proto::v1::{BackupProgress, DrillReport};
-use holdfast_client::proto::{ProgressLine, utc_text};
 
 use self::keys::KeysCommand;
 pub(super) use self::keys::read_key_file;

@@ -12,9 +12,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use holdfast_backup::ProgressLine;
 use holdfast_client::proto::mvccpb::KeyValue;
+use holdfast_client::proto::parse_size;
 use holdfast_client::proto::v1::BackupProgress;
-use holdfast_client::proto::{ProgressLine, parse_size};
 use holdfast_client::{Client, Priority};
 
 use crate::failure::Failure;

@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use holdfast_backup::ProgressLine;
+use holdfast_client::proto::parse_size;
 use holdfast_client::proto::v1::{MigrationPhase, MigrationSource, MigrationStatus};
-use holdfast_client::proto::{ProgressLine, parse_size};
 use holdfast_client::{Client, Error, Login, Options};
 
 use super::output::{Outcome, problem, source_name};

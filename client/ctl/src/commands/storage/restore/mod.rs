@@ -7,7 +7,7 @@ mod output;
 use std::ffi::OsString;
 
 use clap::Args;
-use holdfast_client::proto::ProgressLine;
+use holdfast_backup::ProgressLine;
 use holdfast_client::proto::v1::RestoreTarget;
 use holdfast_client::{KeyOutcome, PrefixRestore, RestoreEvent};
 

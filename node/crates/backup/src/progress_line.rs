@@ -1,9 +1,11 @@
 //! Shows the progress of a long command on standard error: one line on a terminal, a line now and then in a log.
 
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "only commands use it, with the real clock")]
+
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-use crate::v1::BackupProgress;
+use holdfast_proto::v1::BackupProgress;
 
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -39,6 +41,12 @@ impl ProgressLine {
         if std::mem::take(&mut self.is_visible) {
             let _ = write!(std::io::stderr(), "\r\x1b[K");
         }
+    }
+}
+
+impl Default for ProgressLine {
+    fn default() -> Self {
+        Self::new()
     }
 }
 

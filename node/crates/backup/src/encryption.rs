@@ -92,7 +92,7 @@ impl Key {
             let bytes: Vec<u8> = digits.chunks_exact(2).map(|pair| (pair[0] * 16 + pair[1]) as u8).collect();
             Self::from_bytes(&bytes).filter(|_| digits.len() == 2 * KEY_BYTES)
         };
-        let text = crate::text::decode_lossy(content)?;
+        let text = holdfast_proto::text::decode_lossy(content)?;
         let lines = (1..).zip(text.lines().map(|line| line.split('#').next().unwrap_or_default().trim()));
         let keys = lines
             .filter(|(_, line)| !line.is_empty())
