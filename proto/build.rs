@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use protox::prost::Message;
 
 /// The Raft log, the archive, and the protocols with members and plugins. All other files are client APIs.
-const OWN: [&str; 5] = [
+const INTERNAL: [&str; 5] = [
     "holdfast/archive.proto",
     "holdfast/log.proto",
     "holdfast/peer.proto",
@@ -39,11 +39,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for file in files {
         println!("cargo:rerun-if-changed={file}");
     }
-    let descriptors = protox::compile(files, ["."])?;
+    let needed = files.into_iter().filter(|file| cfg!(feature = "internal") || !INTERNAL.contains(file));
+    let descriptors = protox::compile(needed, ["."])?;
 
     // Descriptors for the JSON gateway and the reflection service, without comments.
     let mut for_clients = descriptors.clone();
-    for_clients.file.retain(|file| !OWN.contains(&file.name()));
+    for_clients.file.retain(|file| !INTERNAL.contains(&file.name()));
     for_clients.file.iter_mut().for_each(|file| file.source_code_info = None);
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("client_descriptors.bin"), for_clients.encode_to_vec())?;

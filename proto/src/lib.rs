@@ -15,6 +15,7 @@
 //!            replication.proto
 //! ```
 //!
+//! `log`, `peer`, `archive` and `kms` need the cargo feature `internal`, so an application does not compile them.
 //! [`CLIENT_DESCRIPTORS`] describes the client APIs.
 //!
 //! Byte fields are [`bytes::Bytes`](https://docs.rs/bytes): a value is copied from the socket once and shared
@@ -33,6 +34,7 @@ pub mod pod;
 pub mod reason;
 #[doc(hidden)]
 pub mod remedy;
+#[cfg(feature = "internal")]
 mod replication;
 mod restore_target;
 mod roles;
@@ -63,6 +65,7 @@ pub mod v3electionpb {
     tonic::include_proto!("v3electionpb");
 }
 
+#[cfg(feature = "internal")]
 #[doc(hidden)]
 pub mod kms {
     tonic::include_proto!("v2");
@@ -77,16 +80,19 @@ pub const CLIENT_DESCRIPTORS: &[u8] = tonic::include_file_descriptor_set!("clien
 
 /// Nested like the packages, because generated code refers to other packages by relative paths.
 mod holdfast {
+    #[cfg(feature = "internal")]
     pub mod archive {
         pub mod v1 {
             tonic::include_proto!("holdfast.archive.v1");
         }
     }
+    #[cfg(feature = "internal")]
     pub mod log {
         pub mod v1 {
             tonic::include_proto!("holdfast.log.v1");
         }
     }
+    #[cfg(feature = "internal")]
     pub mod peer {
         pub mod v1 {
             tonic::include_proto!("holdfast.peer.v1");
@@ -97,10 +103,13 @@ mod holdfast {
     }
 }
 // The server's own formats are hidden, because Semantic Versioning does not cover them.
+#[cfg(feature = "internal")]
 #[doc(hidden)]
 pub use holdfast::archive::v1 as archive;
+#[cfg(feature = "internal")]
 #[doc(hidden)]
 pub use holdfast::log::v1 as log;
+#[cfg(feature = "internal")]
 #[doc(hidden)]
 pub use holdfast::peer::v1 as peer;
 pub use holdfast::v1;

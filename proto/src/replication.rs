@@ -1,10 +1,12 @@
-//! What the row of a cluster's role means.
+//! What the row of a cluster's role means, with the state of its migration.
 
 use std::fmt;
 
-use crate::log::{Epoch, FollowProgress, Following, Replication, Seeding, SourcePosition};
+use bytes::Bytes;
+
+use crate::log::{Epoch, FollowProgress, Following, Migration, Replication, Seeding, SourcePosition};
 use crate::peer::ClusterReplacement;
-use crate::v1::{Fork, ReplicatedCluster};
+use crate::v1::{Fork, MigrationPhase, ReplicatedCluster};
 
 impl Replication {
     pub fn is_primary(&self) -> bool {
@@ -70,6 +72,68 @@ impl Replication {
             && self.primary().is_some_and(|primary| primary.timeline == next.previous_timeline)
             && next.previous_index == index
     }
+
+    pub fn migration_phase(&self) -> MigrationPhase {
+        self.migration.as_ref().map_or(MigrationPhase::None, Migration::phase)
+    }
+
+    /// Whether a migration has begun, and has not made this cluster the one that decides.
+    pub fn is_migrating(&self) -> bool {
+        !matches!(self.migration_phase(), MigrationPhase::None | MigrationPhase::Moved | MigrationPhase::Finished)
+    }
+
+    /// Whether the cluster executes the writes of clients.
+    pub fn decides(&self) -> bool {
+        self.is_primary() && !self.is_migrating()
+    }
+
+    /// Whether it passes them to the source of its migration.
+    pub fn forwards(&self) -> bool {
+        self.is_primary() && self.migration_phase().is_following()
+    }
+
+    /// Whether it passes renewals to the source. Also during a second copy, which may take longer than a TTL.
+    pub fn forwards_renewals(&self) -> bool {
+        let has_followed = |it: &Migration| it.progress.as_ref().is_some_and(|it| it.complete_unix_ms > 0);
+        let is_copying = self.is_primary() && self.migration_phase() == MigrationPhase::Copying;
+        self.forwards() || is_copying && self.migration.as_ref().is_some_and(has_followed)
+    }
+
+    /// Whether its keys are no state that a client may see, because it imports a base or a snapshot.
+    pub fn is_importing(&self) -> bool {
+        self.seeding().is_some() || self.migration.as_ref().is_some_and(|migration| migration.copy.is_some())
+    }
+
+    /// Whether it does not even serve serializable reads.
+    pub fn hides_keys(&self) -> bool {
+        self.is_importing() || matches!(self.migration_phase(), MigrationPhase::Aborted | MigrationPhase::Failed)
+    }
+}
+
+impl Migration {
+    /// Empty if all keys move.
+    pub fn prefix(&self) -> Bytes {
+        self.source.as_ref().map(|source| source.prefix.clone()).unwrap_or_default()
+    }
+
+    /// For a request with keys that do not move.
+    pub fn describe_other_keys(&self) -> String {
+        let urls = self.source.as_ref().map(|source| source.endpoints.join(",")).unwrap_or_default();
+        let (prefix, id) = (self.prefix(), self.source_cluster_id);
+        format!("keys outside the prefix \"{}\" are not here; use cluster {id:x} at {urls}", prefix.escape_ascii())
+    }
+
+    pub fn has_login(&self) -> bool {
+        self.login_generation != 0
+    }
+
+    /// Whether a fence is that of an earlier attempt of this migration. Holds for ever once it does.
+    pub fn has_undone(&self, fence_id: u64) -> bool {
+        let has_moved = matches!(self.phase(), MigrationPhase::Moved | MigrationPhase::Finished);
+        fence_id >> 32 == self.generation >> 32
+            && fence_id < self.generation
+            && !(has_moved && fence_id == self.fence_id)
+    }
 }
 
 impl Epoch {
@@ -87,13 +151,6 @@ impl Epoch {
 impl Following {
     pub fn at(position: SourcePosition) -> Self {
         Self { position: Some(position), ..Self::default() }
-    }
-}
-
-/// Its name and id. Clusters may have the same name.
-impl fmt::Display for ReplicatedCluster {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.name.is_empty() { write!(f, "{:x}", self.id) } else { write!(f, "{} ({:x})", self.name, self.id) }
     }
 }
 

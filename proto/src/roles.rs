@@ -1,11 +1,20 @@
 //! What a [`ReplicationStatus`] means, for clients.
 
+use std::fmt;
+
 use crate::v1::replication_status::Role;
 use crate::v1::{MigrationPhase, ReplicatedCluster, ReplicationStatus, SwitchedOff, TopologyResponse};
 
 /// `east (1a2b3c)`. Clusters may have the same name.
 pub fn cluster_text(cluster: Option<&ReplicatedCluster>) -> String {
     cluster.map_or_else(|| "(unknown)".to_owned(), ToString::to_string)
+}
+
+/// Its name and id. Clusters may have the same name.
+impl fmt::Display for ReplicatedCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.name.is_empty() { write!(f, "{:x}", self.id) } else { write!(f, "{} ({:x})", self.name, self.id) }
+    }
 }
 
 impl ReplicationStatus {

@@ -1,17 +1,21 @@
-//! Creates a cluster from empty members that were started with `--join`. Holdfast only.
+//! Creates a cluster from empty members that were started with `--join`. Holdfast only; needs the feature `init`.
 
 use std::time::Duration;
 
 use holdfast_proto::peer::bootstrap_client::BootstrapClient;
 use holdfast_proto::peer::{Blank, EmptyMember, InitRequest, InitResponse};
 
-use crate::call::Route;
+use crate::call::{HasHeader, Route};
 use crate::retry::RequestKind;
 use crate::{Client, Code, Error};
 
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A restore may take hours.
 const INIT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+// An empty member has no cluster to describe.
+impl HasHeader for EmptyMember {}
+impl HasHeader for InitResponse {}
 
 /// An empty member has no users.
 fn route(kind: RequestKind, url: &str, timeout: Duration) -> Route {

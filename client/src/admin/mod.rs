@@ -13,6 +13,7 @@
 
 pub(crate) mod advice;
 pub(crate) mod archive;
+#[cfg(feature = "init")]
 mod bootstrap;
 pub(crate) mod cluster;
 pub(crate) mod diagnosis;

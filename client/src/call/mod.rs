@@ -48,10 +48,6 @@ pub(crate) trait HasHeader {
     }
 }
 
-// An empty member has no cluster to describe.
-impl HasHeader for holdfast_proto::peer::EmptyMember {}
-impl HasHeader for holdfast_proto::peer::InitResponse {}
-
 macro_rules! answers {
     ($($answer:ty),* $(,)?) => {
         $(impl HasHeader for $answer {
