@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use holdfast_base::rt;
 
+/// The state of a member that serves requests.
+pub const READY: &[u8] = b"READY=1";
 /// Delay before retrying a full socket.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reports that requests are served. Retries while the socket is full, because systemd kills a service that never
 /// reports this.
 pub async fn ready() {
-    while send_state(b"READY=1").is_err() {
+    while send_state(READY).is_err() {
         rt::sleep(RETRY_INTERVAL).await;
     }
 }

@@ -118,10 +118,15 @@ async fn serve(config: Config, journal: Journal, stop_trigger: StopTrigger) -> u
     let io = Io { journal: Some(journal), tracer, ..Io::real() };
     io.halt.supervise("reload", reloading);
     let starting = Node::start(config.settings, io);
+    let mut parent_exit = std::pin::pin!(wait_parent_exit(stop_trigger));
     let node = tokio::select! {
         biased;
         signal = signals.next() => {
             tracing::info!(signal, "startup interrupted");
+            return EXIT_OK;
+        }
+        () = &mut parent_exit => {
+            tracing::info!("parent process exited, shutting down");
             return EXIT_OK;
         }
         started = starting => match started {
@@ -145,7 +150,7 @@ async fn serve(config: Config, journal: Journal, stop_trigger: StopTrigger) -> u
     tokio::select! {
         biased;
         signal = signals.next() => tracing::info!(event = "member", signal, "received signal; shutting down"),
-        () = wait_parent_exit(stop_trigger) => tracing::info!("parent process exited, shutting down"),
+        () = parent_exit => tracing::info!("parent process exited, shutting down"),
         () = running => {}
     }
     notify::stopping();

@@ -23,7 +23,7 @@ const PLAIN: [(&str, usize, &str); 19] = [
     ("api/etcd/snapshot_stream.rs", 1, "ends one download if its client stops reading"),
     ("etcd_snapshot/temporary_checkpoint.rs", 1, "removes one checkpoint, as the next start would"),
     ("cli/allocator.rs", 1, "without it, the allocator's own timer returns freed pages"),
-    ("cli/dev.rs", 1, "prints the log of a member of `holdfast dev`"),
+    ("cli/dev/mod.rs", 1, "prints the log of a member of `holdfast dev`"),
     ("env/halt.rs", 3, "the supervision itself"),
     ("env/output.rs", 1, "writes the log in which a panic would be reported; its code cannot panic"),
     ("control/membership/mod.rs", 1, "one membership change, awaited by its caller"),
@@ -72,8 +72,8 @@ mod tests {
             lines("node/src/requests/leases.rs", "fn f() {\n rt::spawn(run());\n crate::rt::spawn_thread(x); }"),
             [2, 3]
         );
-        assert_eq!(lines("node/src/cli/dev.rs", "rt::spawn(a());\nrt::spawn(b());"), [2], "one is listed");
-        assert_eq!(lines("node/src/cli/dev.rs", "fn f() {}"), [1], "a place that is gone");
+        assert_eq!(lines("node/src/cli/dev/mod.rs", "rt::spawn(a());\nrt::spawn(b());"), [2], "one is listed");
+        assert_eq!(lines("node/src/cli/dev/mod.rs", "fn f() {}"), [1], "a place that is gone");
         assert!(
             lines(
                 "node/src/requests/leases.rs",
