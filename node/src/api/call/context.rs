@@ -7,14 +7,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_base::rt;
 use holdfast_base::types::{RequestClass, Revision};
+use holdfast_proto::etcdserverpb::ResponseHeader;
 use holdfast_store::auth::{BuiltinRole, Caller, RequiredAccess};
 use holdfast_store::mvcc::author;
+use tonic::Status;
 
 use super::idempotency::KeyedCall;
 use super::{ApiContext, RequiredRole};
-use crate::api::ClientKind;
+use crate::api::{ClientKind, grpc_status};
 use crate::member::Deadline;
-use crate::requests::Requester;
+use crate::requests::{Requester, Tenants};
 
 /// Maximum deadline of a request.
 const DEADLINE_MAX: Duration = Duration::from_secs(60);
@@ -101,6 +103,25 @@ impl ApiContext {
     /// Whether the caller may see the prefixes, users and addresses of all others.
     pub fn is_monitor(&self, caller: &Caller) -> bool {
         self.authenticator().authorize_locally(caller, &[RequiredAccess::Role(BuiltinRole::Monitor)]).is_ok()
+    }
+
+    /// See [`Tenants::check_debt`].
+    pub fn check_debt(&self, tenants: &Tenants, call: &CallContext) -> Result<(), Status> {
+        let checked = tenants.check_debt(call.request_bytes);
+        checked.map_err(|over| self.admission().count_rejection(over, call.class.priority()).into())
+    }
+
+    /// Fills in the header of a response, keeping its revision.
+    pub fn complete_header(&self, header: &mut Option<ResponseHeader>) {
+        let revision = header.as_ref().map_or(0, |header| header.revision);
+        *header = Some(self.member().header_at(Revision(revision)));
+    }
+
+    /// Records the damage of the state that an error shows. Returns whether there is some.
+    pub fn record_damage(&self, status: &Status) -> bool {
+        grpc_status::damage(status)
+            .inspect(|detail| self.member().store().record_damage_without_waiting(detail))
+            .is_some()
     }
 }
 

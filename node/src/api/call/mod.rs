@@ -7,6 +7,7 @@
 pub(super) mod audit_files;
 pub(super) mod audit_log;
 pub(super) mod authenticator;
+mod barrier;
 pub(super) mod client_kind;
 mod compressed;
 mod context;
@@ -25,15 +26,13 @@ mod stream_caller;
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use holdfast_base::metrics::{GrpcMetrics, MethodMetrics, ReplicationMetrics, RpcKind};
+use holdfast_base::metrics::{MethodMetrics, ReplicationMetrics, RpcKind};
 use holdfast_base::rt;
 use holdfast_base::types::RequestClass;
 use holdfast_proto::metadata::REQUIRE_LEADER;
 use holdfast_store::auth::{BuiltinRole, Caller};
-use parking_lot::Mutex;
 use prost::Message;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status};
@@ -45,28 +44,20 @@ use super::write::deferred_ranges::LargeTxns;
 use super::{ApiOptions, ClientKind, grpc_status, proxy};
 use crate::api::Components;
 use crate::health::Health;
-use crate::journal::LoadSampler;
 use crate::member::{Deadline, Member};
 use crate::net;
 use crate::replication::Migrator;
 use crate::requests::{Admission, Reads, Writes};
-use audit_log::AuditLog;
 use authenticator::{Authenticator, Credentials};
 
 pub use context::CallContext;
 use idempotency::KeyedCall;
 pub use options::staleness_max;
-use overload_sample::OverloadSample;
-use record::CallSource;
 pub use record::{CallRecord, Subject};
+use record::{CallSource, Recorder};
 pub use request_head::RequestHead;
 pub use required_role::RequiredRole;
 pub use stream_caller::StreamCaller;
-
-/// Minimum interval between log lines about failed requests.
-const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
-/// Minimum interval between events about overload, which would displace all others in the journal.
-const OVERLOAD_EVENT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Whether learners, whose state may lag far behind, serve the method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,28 +105,15 @@ struct Inner {
     writes: Arc<Writes>,
     migrator: Arc<Migrator>,
     authenticator: Authenticator,
-    audit_log: AuditLog,
-    grpc_metrics: GrpcMetrics,
+    recorder: Recorder,
     raft_metrics: ReplicationMetrics,
-    /// Request counter, for request IDs in the log.
-    request_count: AtomicU64,
-    failure_log_limit: rt::LogLimit,
-    overload_sample: Mutex<OverloadSample>,
-    overload_event_limit: rt::LogLimit,
-    tracer: Option<rt::Tracer>,
     allows_gameday: bool,
     large_txns: LargeTxns,
-    load: Arc<LoadSampler>,
 }
 
 impl ApiContext {
     pub fn start(options: &ApiOptions) -> Self {
-        let (grpc, raft) = (options.metrics.grpc.clone(), options.metrics.raft.clone());
-        let (requests, failure_lines) = (AtomicU64::new(0), rt::LogLimit::new(FAILURE_LOG_INTERVAL));
         let Components { member, health, admission, reads, writes, .. } = options.components.clone();
-        let authenticator = Authenticator::new(&options.components, options.tokens.clone(), options.hash_cost);
-        let member_id = member.member_id().to_string();
-        let audit = AuditLog::start(&options.audit, member_id, &options.disk, member.halt(), grpc.clone());
         let inner = Inner {
             member,
             health,
@@ -143,18 +121,11 @@ impl ApiContext {
             reads,
             writes,
             migrator: Arc::clone(options.replicator.migrator()),
-            authenticator,
-            audit_log: audit,
-            grpc_metrics: grpc,
-            raft_metrics: raft,
-            request_count: requests,
-            failure_log_limit: failure_lines,
-            overload_sample: Mutex::default(),
-            overload_event_limit: rt::LogLimit::new(OVERLOAD_EVENT_INTERVAL),
-            tracer: options.tracer.clone(),
+            authenticator: Authenticator::new(&options.components, options.tokens.clone(), options.hash_cost),
+            recorder: Recorder::start(options),
+            raft_metrics: options.metrics.raft.clone(),
             allows_gameday: options.allows_gameday,
             large_txns: LargeTxns::new(),
-            load: Arc::clone(options.monitor.load_sampler()),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -197,7 +168,7 @@ impl ApiContext {
 
     /// A method for `root`, on voters only. Change this with the builder methods of [`RpcMethod`].
     pub fn rpc(&self, kind: RpcKind, service: &'static str, method: &'static str) -> RpcMethod {
-        let metrics = Arc::new(self.inner.grpc_metrics.method(kind, service, method));
+        let metrics = Arc::new(self.inner.recorder.grpc_metrics.method(kind, service, method));
         RpcMethod {
             context: self.clone(),
             service,
@@ -353,7 +324,7 @@ impl RpcMethod {
             call.deadline = call.deadline.min(call.long_deadline);
         }
         call_record.timed_out_from = call.timed_out_from(*received_at);
-        if let Some(tracer) = &self.context.inner.tracer {
+        if let Some(tracer) = &self.context.inner.recorder.tracer {
             call.trace = tracer.begin(self.service, self.method, metadata.as_ref());
             call_record.trace.clone_from(&call.trace);
         }

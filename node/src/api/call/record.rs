@@ -1,24 +1,63 @@
 //! What is recorded when a call ends: metrics, the sample of the load, a log line for errors, and the audit log.
 
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_base::memory::Reservation;
-use holdfast_base::metrics::{SERVER_ERROR_CODES, status_name};
+use holdfast_base::metrics::{GrpcMetrics, SERVER_ERROR_CODES, status_name};
 use holdfast_base::rt;
 use holdfast_base::types::MemberId;
 use holdfast_store::auth::{AuthState, Caller};
+use parking_lot::Mutex;
 use prost::Message;
 use tonic::{Code, Extensions, Status};
 
-use super::overload_sample::Rejected;
+use super::overload_sample::{OverloadSample, Rejected};
 use super::{ApiContext, MethodClass, RpcMethod};
-use crate::api::call::audit_log::{AuditKind, AuditRecord};
+use crate::api::call::audit_log::{AuditKind, AuditLog, AuditRecord};
 use crate::api::wire::transport;
-use crate::api::{grpc_status, proxy};
-use crate::journal::Call;
+use crate::api::{ApiOptions, grpc_status, proxy};
+use crate::journal::{Call, LoadSampler};
 use crate::raft::MemberChangeError;
+
+/// Minimum interval between log lines about failed requests.
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between events about overload, which would displace all others in the journal.
+const OVERLOAD_EVENT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Where the records of all calls go.
+pub(super) struct Recorder {
+    pub grpc_metrics: GrpcMetrics,
+    pub tracer: Option<rt::Tracer>,
+    pub load: Arc<LoadSampler>,
+    audit_log: AuditLog,
+    /// Request counter, for request IDs in the log.
+    request_count: AtomicU64,
+    failure_log_limit: rt::LogLimit,
+    overload_sample: Mutex<OverloadSample>,
+    overload_event_limit: rt::LogLimit,
+}
+
+impl Recorder {
+    pub fn start(options: &ApiOptions) -> Self {
+        let member = &options.components.member;
+        let member_id = member.member_id().to_string();
+        let metrics = &options.metrics.grpc;
+        Self {
+            grpc_metrics: metrics.clone(),
+            tracer: options.tracer.clone(),
+            load: Arc::clone(options.monitor.load_sampler()),
+            audit_log: AuditLog::start(&options.audit, member_id, &options.disk, member.halt(), metrics.clone()),
+            request_count: AtomicU64::new(0),
+            failure_log_limit: rt::LogLimit::new(FAILURE_LOG_INTERVAL),
+            overload_sample: Mutex::default(),
+            overload_event_limit: rt::LogLimit::new(OVERLOAD_EVENT_INTERVAL),
+        }
+    }
+}
 
 /// What a call is about.
 pub enum Subject {
@@ -92,7 +131,7 @@ impl CallRecord {
             if grpc_status::is_overloaded(status) {
                 self.sample_overload();
             } else if grpc_status::is_switched_off(status) {
-                self.rpc.context.inner.grpc_metrics.switched_off.inc();
+                self.rpc.context.inner.recorder.grpc_metrics.switched_off.inc();
             }
         }
         self.audit(code, error);
@@ -119,7 +158,7 @@ impl CallRecord {
             time_us: if self.rpc.class == MethodClass::Essential { 0 } else { time.as_micros() as u64 },
             is_on_stream: false,
         };
-        self.rpc.context.inner.load.record(self.id, &call);
+        self.rpc.context.inner.recorder.load.record(self.id, &call);
     }
 
     fn key(&self) -> &[u8] {
@@ -128,16 +167,17 @@ impl CallRecord {
 
     /// Logs client errors at debug level, errors of this member at error level. Rate-limited, as clients retry.
     fn log(&self, status: &Status) {
-        let (context, request_id) = (&self.rpc.context.inner, self.id);
+        let recorder = &self.rpc.context.inner.recorder;
+        let request_id = self.id;
         let code = status.code();
         let is_unreadable = transport::is_unreadable(status);
         if is_unreadable {
-            context.grpc_metrics.unreadable.inc();
+            recorder.grpc_metrics.unreadable.inc();
         }
         // etcd's lock and election recipes reject requests with `Unknown`, so it is no error of this member.
         if is_unreadable || !matches!(code, Code::Internal | Code::DataLoss) {
             tracing::debug!(request_id, ?code, reason = grpc_status::full_text(status), "request rejected");
-        } else if let Some(suppressed) = context.failure_log_limit.admit(rt::now()) {
+        } else if let Some(suppressed) = recorder.failure_log_limit.admit(rt::now()) {
             tracing::error!(request_id, ?code, reason = grpc_status::full_text(status), suppressed, "request failed");
         }
     }
@@ -146,10 +186,10 @@ impl CallRecord {
         self.rpc.context.health().record_overload();
         let client = self.source.client.map(|client| client.ip());
         let rejected = Rejected { method: self.rpc.method, user: self.caller.name(), client, key: self.key() };
-        let sources = self.rpc.context.inner.overload_sample.lock().add(&rejected, rt::now());
+        let sources = self.rpc.context.inner.recorder.overload_sample.lock().add(&rejected, rt::now());
         if let Some([method, user, client, prefix]) = sources {
             let doc = "docs/operate/overload.md#requests-are-rejected";
-            if self.rpc.context.inner.overload_event_limit.admit(rt::now()).is_some() {
+            if self.rpc.context.inner.recorder.overload_event_limit.admit(rt::now()).is_some() {
                 return tracing::warn!(event = "overload", method, user, client, prefix, doc, "member overloaded");
             }
             tracing::warn!(method, user, client, prefix, doc, "member overloaded");
@@ -159,13 +199,13 @@ impl CallRecord {
     fn audit(&self, code: Code, error: Option<&Status>) {
         let context = &self.rpc.context.inner;
         let is_turned_away = error.is_some_and(grpc_status::is_auth_failure);
-        if !context.audit_log.is_enabled() || !(self.rpc.is_audited || is_turned_away) {
+        if !context.recorder.audit_log.is_enabled() || !(self.rpc.is_audited || is_turned_away) {
             return;
         }
         let engine = context.member.store().engine();
         let auth = AuthState::load(engine.view().as_ref()).unwrap_or_default();
         let is_admin_action = self.is_admin_action && !is_turned_away;
-        context.audit_log.record(AuditRecord {
+        context.recorder.audit_log.record(AuditRecord {
             kind: if is_admin_action { AuditKind::AdminAction } else { AuditKind::Access },
             request: self.id,
             remote: self.source.client,
@@ -218,11 +258,11 @@ impl JoinAudit {
 impl Drop for JoinAudit {
     fn drop(&mut self) {
         let context = &self.context.inner;
-        let Some(code) = self.code.filter(|_| context.audit_log.is_enabled()) else { return };
+        let Some(code) = self.code.filter(|_| context.recorder.audit_log.is_enabled()) else { return };
         let auth = AuthState::load(context.member.store().engine().view().as_ref()).unwrap_or_default();
-        context.audit_log.record(AuditRecord {
+        context.recorder.audit_log.record(AuditRecord {
             kind: AuditKind::AdminAction,
-            request: context.request_count.fetch_add(1, Ordering::Relaxed),
+            request: context.recorder.request_count.fetch_add(1, Ordering::Relaxed),
             remote: self.remote,
             via: None,
             user: String::new(),
@@ -247,7 +287,7 @@ impl RpcMethod {
     /// Counts a request.
     pub fn record_request_bytes(&self, bytes: usize) {
         self.metrics.messages_received.inc();
-        self.context.inner.grpc_metrics.received_bytes.inc_by(bytes as u64);
+        self.context.inner.recorder.grpc_metrics.received_bytes.inc_by(bytes as u64);
     }
 
     /// Counts a response.
@@ -257,12 +297,12 @@ impl RpcMethod {
 
     pub(super) fn record_response_bytes(&self, bytes: usize) {
         self.metrics.messages_sent.inc();
-        self.context.inner.grpc_metrics.sent_bytes.inc_by(bytes as u64);
+        self.context.inner.recorder.grpc_metrics.sent_bytes.inc_by(bytes as u64);
     }
 
     pub(super) fn start(&self, subject: Subject, source: CallSource) -> CallRecord {
         self.metrics.start();
-        let id = self.context.inner.request_count.fetch_add(1, Ordering::Relaxed);
+        let id = self.context.inner.recorder.request_count.fetch_add(1, Ordering::Relaxed);
         let span = tracing::debug_span!("rpc", request_id = id, service = self.service, method = self.method);
         let (rpc, caller) = (self.clone(), Caller::Anonymous);
         CallRecord {

@@ -39,7 +39,7 @@ impl StreamCaller {
         self.load_seed = self.load_seed.wrapping_add(1);
         let (method, user) = (self.rpc.method, self.user.as_ref());
         let call = Call { method, user, client, key, bytes: bytes as u64, time_us: 0, is_on_stream: !key.is_empty() };
-        self.rpc.context.inner.load.record(self.load_seed, &call);
+        self.rpc.context.inner.recorder.load.record(self.load_seed, &call);
     }
 
     /// The caller as of now. Counts as a use of its token.

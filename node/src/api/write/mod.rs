@@ -15,19 +15,17 @@ mod release;
 mod storage_limit;
 
 use holdfast_base::metrics::RejectionReason;
-use holdfast_base::rt;
-use holdfast_base::types::{Priority, RequestClass, Revision};
-use holdfast_proto::etcdserverpb::ResponseHeader;
+use holdfast_base::types::{Priority, RequestClass};
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::outcome::Result as Outcome;
 use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{Command, Guard, Replay};
-use holdfast_store::auth::{self, Caller, RequiredAccess};
+use holdfast_store::auth::{self, RequiredAccess};
 use prost::Message as _;
 use tonic::Status;
 
 use self::cost::WriteCost;
-use super::call::{ApiContext, CallContext, RequiredRole};
+use super::call::{ApiContext, CallContext};
 use super::grpc_status;
 use crate::member::{RequestError, WriteDeadlines};
 use crate::requests::Tenants;
@@ -183,48 +181,6 @@ impl ApiContext {
         // The permission may be in an entry that this member has not applied yet.
         self.read_barrier(call).await.map_err(grpc_status::as_not_proposed)?;
         authorize()
-    }
-
-    /// See [`Tenants::check_debt`].
-    pub fn check_debt(&self, tenants: &Tenants, call: &CallContext) -> Result<(), Status> {
-        let checked = tenants.check_debt(call.request_bytes);
-        checked.map_err(|over| self.admission().count_rejection(over, call.class.priority()).into())
-    }
-
-    /// Fills in the header of a response, keeping its revision.
-    pub fn complete_header(&self, header: &mut Option<ResponseHeader>) {
-        let revision = header.as_ref().map_or(0, |header| header.revision);
-        *header = Some(self.member().header_at(Revision(revision)));
-    }
-
-    /// Records the damage of the state that an error shows. Returns whether there is some.
-    pub fn record_damage(&self, status: &Status) -> bool {
-        grpc_status::damage(status)
-            .inspect(|detail| self.member().store().record_damage_without_waiting(detail))
-            .is_some()
-    }
-
-    /// Waits briefly until a local read is not older than earlier responses through the client's member.
-    pub async fn serializable_barrier(&self, call: &CallContext) {
-        self.reads().wait_for_served_revision(call.served_revision, call.deadline).await;
-    }
-
-    /// Waits until a local read is linearizable.
-    pub async fn read_barrier(&self, call: &CallContext) -> Result<(), Status> {
-        let barrier = self.unless_leaderless(call.client_kind, self.reads().read_barrier(call.deadline));
-        rt::Trace::in_span(call.trace.as_ref(), "read index", barrier).await?.map_err(|error| {
-            self.raft_metrics().read_indexes_failed.inc();
-            Status::from(self.admission().count_rejection(error, call.class.priority()))
-        })?;
-        if !self.member().auth_cache().is_enabled() {
-            return Ok(());
-        }
-        // The entries that were missing may have enabled authentication, or revoked the role.
-        let lacks_user = call.required_role == RequiredRole::User && call.caller == Caller::Anonymous;
-        let Some(need) = call.required_role.administration().or(lacks_user.then_some(RequiredAccess::User)) else {
-            return Ok(());
-        };
-        self.authenticator().authorize_locally(&call.caller, &[need])
     }
 
     /// [`ApiContext::key_barrier`] before [`crate::requests::Reads::read`]. Rejects the read at once if that would.
