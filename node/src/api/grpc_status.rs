@@ -250,7 +250,7 @@ impl From<RequestError> for Status {
         match error {
             // Clients do not retry `not leader`, so only MoveLeader returns it.
             RequestError::NoLeader | RequestError::NotLeader { .. } => no_leader(),
-            RequestError::NotPrimary(row) => super::call::primary::not_primary(&row),
+            RequestError::NotPrimary(row) => super::route::not_primary(&row),
             RequestError::Overloaded => overloaded(),
             RequestError::RateLimited { limit, retry_after } => {
                 with_detail(&with_retry_hint(&too_many_requests(), retry_after), &limit)

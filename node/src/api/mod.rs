@@ -5,10 +5,23 @@
 //!   holdfast/   the services of holdfast.v1              client port
 //!   peer/       forwarded requests, probes and scrubs    peer port, beside the services of raft/ and repair/
 //!
-//!   call/       around each call of a client: deadline, caller, metrics, audit log
+//!   call/       around each call of a client: deadline, caller, read barrier, metrics, audit log
+//!   route/      decides where a call is executed: here, at another member, at the source of a migration, or nowhere
 //!   write/      proposes a command, after the checks of its permissions, limits and cost
 //!   wire/       requests and responses as bytes
 //!   proxy/      passes calls to a healthy member
+//! ```
+//!
+//! A call goes one way. This is the way of a put:
+//!
+//! ```text
+//!   receive        proxy/calls.rs   Proxy::answer       passes the call on, if route/member.rs chooses an upstream
+//!   authenticate   call/mod.rs      RpcMethod::serve    the member's state, the deadline, the caller
+//!   validate       etcd/kv.rs       answer_put          makes the command
+//!   authorize      write/mod.rs     check_caller        permissions, and the limits of tenants
+//!   route          route/mod.rs     write               here, at the source of a migration, or rejected
+//!   admit          write/cost.rs    WriteCost::check    what the write will cost in apply
+//!   execute        write/mod.rs     execute             queue, log and apply; or write/forward.rs, at the source
 //! ```
 //!
 //! - Handlers validate the request (`state::validate`) and build a command or read a view. Decisions that depend on the
@@ -27,6 +40,7 @@ mod grpc_status;
 mod holdfast;
 mod peer;
 mod proxy;
+mod route;
 mod wire;
 mod write;
 

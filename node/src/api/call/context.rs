@@ -10,7 +10,7 @@ use holdfast_base::types::{RequestClass, Revision};
 use holdfast_proto::etcdserverpb::ResponseHeader;
 use holdfast_store::auth::{BuiltinRole, Caller, RequiredAccess};
 use holdfast_store::mvcc::author;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::idempotency::KeyedCall;
 use super::{ApiContext, RequiredRole};
@@ -86,6 +86,13 @@ impl CallContext {
     /// The deadline, if the client set one.
     pub(super) fn client_deadline(&self) -> Option<Deadline> {
         self.has_client_deadline.then_some(self.deadline)
+    }
+
+    /// Lets the client repeat a write that was not executed, unless another attempt would fail too.
+    pub fn as_unexecuted(&self, status: Status) -> Status {
+        // A lock takes several writes, and an earlier one may have been executed.
+        let is_repeatable = status.code() == Code::Unavailable && self.class != RequestClass::Essential;
+        if is_repeatable { grpc_status::as_not_proposed(status) } else { status }
     }
 
     /// For the author of a command.

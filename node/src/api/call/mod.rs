@@ -17,7 +17,6 @@ mod login_queues;
 mod member_policy;
 mod options;
 mod overload_sample;
-pub(super) mod primary;
 mod record;
 mod request_head;
 mod required_role;
@@ -41,7 +40,7 @@ use tracing::Instrument;
 use super::wire::large_response::Reply;
 use super::wire::response_memory::BudgetUsedUp;
 use super::write::deferred_ranges::LargeTxns;
-use super::{ApiOptions, ClientKind, grpc_status, proxy};
+use super::{ApiOptions, ClientKind, grpc_status, proxy, route};
 use crate::api::Components;
 use crate::health::Health;
 use crate::member::{Deadline, Member};
@@ -275,7 +274,7 @@ impl RpcMethod {
         // Afterwards, because the import may have begun while the read waited. Not for a write, which the source
         // of a migration may have executed.
         if self.class == MethodClass::Read {
-            result = self.context.check_keys_visible().and(result);
+            result = route::check_keys_visible(self.context.member()).and(result);
         }
         if result.as_ref().is_err_and(BudgetUsedUp::is_cause_of) {
             result = Err(self.context.admission().reject_by_overload(class.priority()).into());

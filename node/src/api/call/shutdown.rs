@@ -8,8 +8,8 @@ use holdfast_base::rt::watch::WatchReceiver as _;
 use holdfast_base::types::Condition;
 use tonic::{Code, Status};
 
-use super::{ApiContext, primary};
-use crate::api::{ApiOptions, grpc_status};
+use super::ApiContext;
+use crate::api::{ApiOptions, grpc_status, route};
 use crate::health::Health;
 
 /// Delay before a member that gets no more events rejects a stream.
@@ -70,7 +70,7 @@ async fn demoted(context: &ApiContext, demotion: &mut Demotion) -> Status {
     }
     context.health().wait_for(Condition::Secondary).await;
     // Also if this member learns of the change late: after another code, the Go client would not resume.
-    let status = primary::not_primary(&context.member().replication());
+    let status = route::not_primary(&context.member().replication());
     Status::with_metadata(Code::Unavailable, status.message(), status.metadata().clone())
 }
 

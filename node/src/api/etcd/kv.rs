@@ -30,6 +30,7 @@ use crate::api::call::{
 };
 use crate::api::grpc_status::{self, OrStatus as _};
 use crate::api::proxy::Proxy;
+use crate::api::route::{self, Need, Route};
 use crate::api::wire::large_response::Reply;
 use crate::api::wire::response_stream::streamed;
 use crate::control::Compaction;
@@ -75,7 +76,8 @@ impl KvService {
         let read = async |mut range: RangeRequest, call| {
             // A given revision may be newer than the local state.
             let age_max = staleness_max(&head.metadata)?.filter(|_| range.revision <= 0);
-            let age_max = age_max.filter(|_| self.context.member().check_primary().is_ok());
+            let age_max =
+                age_max.filter(|_| route::current(self.context.member(), Need::LinearizableRead) == Route::Here);
             range.serializable |= age_max.is_some_and(|age_max| self.context.reads().is_current_within(age_max));
             self.read_range(range, call, Reply::of_key, Reply::of_read).await
         };
@@ -127,11 +129,11 @@ impl KvService {
         let kind = || range_kind(&request);
         match (request.serializable, is_cheap) {
             (true, _) => self.context.serializable_barrier(&call).await,
-            (false, true) => self.context.key_barrier(&call).await?,
-            (false, false) => Box::pin(self.context.range_barrier(kind(), &call)).await?,
+            (false, true) => route::linearizable_read(context, &call).await?,
+            (false, false) => Box::pin(route::linearizable_scan(context, kind(), &call)).await?,
         }
         let needs = || auth::required_access(KeyRequest::Range(&request));
-        if let Err(rejection) = context.check_keys_are_here(call.client_kind, &call.caller, needs)
+        if let Err(rejection) = route::check_keys_are_here(context, call.client_kind, &call.caller, needs)
             && !(is_cheap && Box::pin(context.migrator().is_probe_of_missing_key(&request.key, call.deadline)).await)
         {
             return Err(rejection);
@@ -273,12 +275,12 @@ impl KvService {
         if validate::is_serializable(&request) {
             self.context.serializable_barrier(&call).await;
         } else {
-            self.context.range_barrier(None, &call).await?;
+            route::linearizable_scan(&self.context, None, &call).await?;
         }
-        self.context.check_keys_are_here(call.client_kind, &call.caller, needs)?;
+        route::check_keys_are_here(&self.context, call.client_kind, &call.caller, needs)?;
         let (context, class, start_by) = (self.context.clone(), call.class, call.deadline);
         let read = move |view: &CountedView<'_>| {
-            context.check_keys_visible()?;
+            route::check_keys_visible(context.member())?;
             context.check_debt(&tenants, &call)?;
             authorize_in(view, &call.caller, &auth::required_access(KeyRequest::Txn(&request)))?;
             let mut response = read_txn(view, &request).or_status()?;

@@ -34,7 +34,7 @@ use crate::api::grpc_status::OrStatus as _;
 use crate::api::wire::large_response::Reply;
 use crate::api::wire::response_stream::streamed;
 use crate::api::wire::transport;
-use crate::api::{ApiOptions, ClientKind};
+use crate::api::{ApiOptions, ClientKind, route};
 use crate::member::Deadline;
 use crate::net;
 use crate::raft::Timing;
@@ -127,7 +127,8 @@ impl LeaseService {
         let context = &self.context;
         let tenants = context.admission().admit_tenants(call.requester(), Vec::new)?;
         let id = LeaseId(request.id);
-        let term = match context.lease_at_source(id, call.deadline).await? {
+        let at_source = || context.migrator().lease_remaining(id, call.deadline);
+        let term = match route::lease_call(context, call.deadline, at_source).await? {
             Some(term) => term,
             None => context.unless_leaderless(call.client_kind, self.leases.remaining(&[id], call.deadline)).await??[0],
         };
@@ -137,7 +138,7 @@ impl LeaseService {
             response.granted_ttl = term.granted_s;
             if request.keys {
                 // The leader may have applied keys that this member has not.
-                self.context.key_barrier(&call).await?;
+                route::linearizable_read(&self.context, &call).await?;
                 let context = self.context.clone();
                 // A lease may have any number of keys.
                 let read = move |view: &CountedView<'_>| {
@@ -156,8 +157,9 @@ impl LeaseService {
 
     async fn answer_leases(&self, call: CallContext) -> Result<Reply<LeaseLeasesResponse>, Status> {
         let tenants = self.context.admission().admit_tenants(call.requester(), Vec::new)?;
-        let at_source = self.context.leases_at_source(call.deadline).await?;
-        self.context.key_barrier(&call).await?;
+        let list = || self.context.migrator().leases(call.deadline);
+        let at_source = route::lease_call(&self.context, call.deadline, list).await?;
+        route::linearizable_read(&self.context, &call).await?;
         let context = self.context.clone();
         let read = move |view: &CountedView<'_>| {
             let leases: Vec<_> = match &at_source {
@@ -264,7 +266,8 @@ async fn renew(
     }
     // Read this before renewing: the keys of an expired lease are deleted at a later revision.
     let header = context.member().header()?;
-    let ttls = match context.renew_at_source(&ids, call.deadline).await? {
+    let at_source = || context.migrator().renew(&ids, call.deadline);
+    let ttls = match route::lease_call(context, call.deadline, at_source).await? {
         Some(ttls) => ttls,
         None => leases.renew_leases(&ids, call.deadline).await?,
     };

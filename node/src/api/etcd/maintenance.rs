@@ -28,7 +28,7 @@ use crate::api::call::shutdown::TerminationSignal;
 use crate::api::call::{ApiContext, CallContext, RequiredRole, RpcMethod};
 use crate::api::grpc_status::{self, OrStatus as _};
 use crate::api::wire::response_stream::streamed;
-use crate::api::{ApiOptions, ETCD_CLUSTER_VERSION, ETCD_VERSION};
+use crate::api::{ApiOptions, ETCD_CLUSTER_VERSION, ETCD_VERSION, route};
 use crate::control::{Compaction, LeadershipController, Space};
 use crate::etcd_snapshot::STORAGE_VERSION;
 use crate::health::SpaceLevel;
@@ -327,7 +327,7 @@ impl Maintenance for MaintenanceService {
             call_record.subject = "with --without-quorum".to_owned().into();
         }
         let permit = Arc::clone(&self.snapshot_permits).try_acquire_owned().map_err(|_| grpc_status::overloaded());
-        let permit = self.context.check_keys_visible().and(permit);
+        let permit = route::check_keys_visible(self.context.member()).and(permit);
         let (permit, resume) = match permit.and_then(|permit| Ok((permit, Resume::from_metadata(request.metadata())?)))
         {
             Ok(admitted) => admitted,

@@ -23,6 +23,7 @@ use crate::api::call::shutdown::TerminationSignal;
 use crate::api::call::{ApiContext, CallContext, CallRecord};
 use crate::api::grpc_status::{self, IntoStatus as _, OrStatus as _};
 use crate::api::proxy::ProxyClient;
+use crate::api::route;
 use crate::requests::{OverRate, range_kind, read_kind};
 
 type Chunks = Streaming<RangeStreamResponse>;
@@ -94,10 +95,10 @@ impl RangeStreamReader {
         if self.request.serializable {
             self.context.serializable_barrier(&self.call).await;
         } else {
-            self.context.key_barrier(&self.call).await?;
+            route::linearizable_read(&self.context, &self.call).await?;
         }
-        self.context.check_keys_visible()?;
-        self.context.check_keys_are_here(self.call.client_kind, &self.call.caller, needs)
+        route::check_keys_visible(self.context.member())?;
+        route::check_keys_are_here(&self.context, self.call.client_kind, &self.call.caller, needs)
     }
 
     /// Reads from this member's state until that is damaged, and the rest from an upstream.

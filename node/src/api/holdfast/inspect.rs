@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_base::metrics::RpcKind::Unary;
 use holdfast_base::rt;
-use holdfast_base::types::{KeyRange, LeaseId, Priority, RangeEnd, RequestClass};
+use holdfast_base::types::{KeyRange, LeaseId, Priority, RequestClass};
 use holdfast_proto::v1::inspect_server::Inspect;
 use holdfast_proto::v1::{
     DiffRequest, DiffResponse, HistoryRequest, HistoryResponse, HistoryStart, ListLeasesRequest, ListLeasesResponse,
@@ -24,6 +24,7 @@ use tonic::{Request, Response, Status};
 use crate::api::ApiOptions;
 use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RequestHead, RequiredRole, RpcMethod, Subject};
 use crate::api::grpc_status::{self, OrStatus as _};
+use crate::api::route::{self, Need, Route};
 use crate::api::wire::large_response::Reply;
 use crate::journal::Monitor;
 use crate::member::{Deadline, RequestError};
@@ -122,7 +123,7 @@ impl InspectService {
         } else {
             // The deadline is long for the sake of the scan. A missing quorum must show sooner.
             let deadline = call.deadline.min(Deadline::after_ms(context.member().limits().request_deadline_ms));
-            Box::pin(context.key_barrier(&CallContext { deadline, ..call.clone() })).await?;
+            Box::pin(route::linearizable_read(context, &CallContext { deadline, ..call.clone() })).await?;
         }
         let (own_context, own_call) = (context.clone(), call.clone());
         let read = move |view: &CountedView<'_>| {
@@ -131,12 +132,8 @@ impl InspectService {
             if scope.keys.as_ref().is_some_and(|keys| readable.parts_of(keys).next().is_none()) {
                 return Err(grpc_status::permission_denied());
             }
-            // A wider scope shows what this cluster stores, so its first key decides.
-            let first_key = |keys: &KeyRange| KeyRange { start: keys.start.clone(), end: RangeEnd::Single };
-            let prefix = own_context.member().replication().migration.as_ref().map(|row| row.prefix());
-            let narrow = scope.keys.as_ref().filter(|keys| prefix.is_none_or(|prefix| !keys.contains(&prefix)));
-            if let Some(rejection) = narrow.and_then(|keys| own_context.reject_by_split(&first_key(keys))) {
-                return Err(rejection);
+            if let Some(keys) = &scope.keys {
+                route::check_scope_is_here(own_context.member(), keys)?;
             }
             tenants.count_response_if_ok(read(view, &readable)?, |answer| convert(answer, view))
         };
@@ -229,7 +226,7 @@ impl InspectService {
 
     /// Sets the remaining seconds of each lease, if the leader has them.
     async fn set_remaining(&self, leases: Vec<(i64, &mut Option<i64>)>, call: &CallContext) {
-        if leases.is_empty() || self.context.member().check_primary().is_err() {
+        if leases.is_empty() || route::current(self.context.member(), Need::Lease) != Route::Here {
             return;
         }
         let ids: Vec<_> = leases.iter().map(|(id, _)| LeaseId(*id)).collect();

@@ -104,7 +104,7 @@ impl SourceLogins for SourceLoginsService {
     }
 }
 
-/// For an operator. Clients of keys do not get the details, see `write/forward.rs`.
+/// For an operator. Clients of keys do not get the details, see `route/rejection.rs`.
 impl From<MigrationError> for Status {
     fn from(error: MigrationError) -> Self {
         match error {

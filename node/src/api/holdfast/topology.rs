@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status};
 use super::inspect::history_start;
 use crate::api::ApiOptions;
 use crate::api::call::{ApiContext, CallContext, RequiredRole, RpcMethod};
+use crate::api::route::{self, Need, Route};
 use crate::archive::Archiver;
 use crate::control::Space;
 use crate::health::{self, MemberHealth, Remedy, SpaceStatus};
@@ -166,7 +167,7 @@ impl TopologyService {
             availability: availability_to_wire(assessment.availability) as i32,
             summary: match switched_off {
                 SwitchedOff::AllWrites | SwitchedOff::AllWritesAndReads => assessment.summary_of_switched_off(),
-                _ => assessment.summary_for(context.member().check_writable().is_ok()),
+                _ => assessment.summary_for(route::current(context.member(), Need::Write) != Route::Rejected),
             },
             voters: to_u32(assessment.voters),
             voters_up: to_u32(assessment.voters_up),

@@ -1,4 +1,4 @@
-//! Decides for each call with one request which member answers it.
+//! Takes each call to the member that `route/member.rs` chooses, and to another one if that member fails.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use holdfast_base::env::{mutant_active, sometimes};
 use holdfast_base::rt;
-use holdfast_base::types::{Condition, MemberId};
+use holdfast_base::types::MemberId;
 use holdfast_proto::etcdserverpb::TxnRequest;
 use holdfast_proto::metadata::NOT_PROPOSED;
 use holdfast_store::state::validate;
@@ -24,6 +24,7 @@ use super::methods::{self, MethodKind};
 use super::replay::ReplayableRequest;
 use super::{Proxy, SendError};
 use crate::api::call::RequestHead;
+use crate::api::route::{self, MemberRoute, StreamKind};
 use crate::api::wire::response_stream::trailers;
 use crate::api::wire::txn_shape;
 use crate::api::{ClientKind, grpc_status, message_bytes_max};
@@ -131,13 +132,14 @@ impl Proxy {
     async fn answer(self: &Arc<Self>, call: &UnaryCall, local: &LocalServices) -> Response<Body> {
         let context = &self.context;
         context.health().hold_while_replaying(true, call.client.hold_max()).await;
-        if context.health().is_degraded() {
+        if route::member_of_call(context) == MemberRoute::Upstream {
             if let Some(response) = Box::pin(self.try_upstreams(call)).await {
                 return response;
             }
-            // No checksum shows which of its rows are wrong.
-            if context.member().store().is_different() && call.needs_keys {
-                return grpc_status::state_corrupt().into_http();
+            if call.needs_keys
+                && let Err(status) = route::check_own_state(context.member())
+            {
+                return status.into_http();
             }
         }
         // The member may fall behind while a read waits for its state.
@@ -163,16 +165,14 @@ impl Proxy {
         response
     }
 
-    /// Passes a whole stream on if this member cannot authorize its client. Otherwise renewals go to the leader
-    /// anyway, and `watch/relay.rs` moves watches.
+    /// Opens a stream of watches or renewals, here or at an upstream.
     async fn open_stream(self: Arc<Self>, request: Request<Body>, local: net::Handler) -> Response<Body> {
         let context = &self.context;
         context.health().hold_while_replaying(true, ClientKind::of(request.headers()).hold_max()).await;
-        let is_replaying = context.health().has(Condition::Replaying);
-        if (is_replaying || request.uri().path() == KEEP_ALIVE)
-            && let Some(&upstream) = context.health().upstreams().await.first()
-            && let Some(client) = self.client(request.headers(), request.extensions())
-            && (is_replaying || context.member().auth_cache().is_enabled() || client.has_unknown_token())
+        let kind = if request.uri().path() == KEEP_ALIVE { StreamKind::Renewals } else { StreamKind::Watch };
+        let client = self.client(request.headers(), request.extensions());
+        if let Some(client) = client
+            && let Some(upstream) = route::upstream_of_stream(context, kind, &client).await
         {
             return match client.send(upstream, without_connection(request)).await {
                 Ok(response) => self.while_upstream(upstream, response),

@@ -133,7 +133,7 @@ enum SendError {
 
 impl ProxyClient {
     /// Whether the client has a token that the local state does not accept, perhaps because that state is too old.
-    fn has_unknown_token(&self) -> bool {
+    pub fn has_unknown_token(&self) -> bool {
         let Credentials::Token(token) = &self.credentials else { return false };
         !self.proxy.context.authenticator().is_valid_token(token)
     }

@@ -38,7 +38,7 @@ use tonic::Status;
 use crate::api::call::authenticator::authorize_in;
 use crate::api::call::{ApiContext, CallContext};
 use crate::api::grpc_status::{self, OrStatus as _};
-use crate::member::Member;
+use crate::api::route::{self, Need, Route};
 use crate::requests::{SMALL_RANGE_ROWS_MAX, Tenants};
 
 /// Values that one command may keep or return with any setting.
@@ -58,6 +58,8 @@ pub struct WriteCost {
     pub hidden_bytes: u64,
     /// Measured only while other transactions have deferred ranges.
     pub has_large_ranges: bool,
+    /// Whether the write has waited for a trial read.
+    pub is_measured: bool,
 }
 
 /// The rows that a command touches, but does not contain.
@@ -103,6 +105,7 @@ impl WriteCost {
     pub async fn check(
         context: &ApiContext,
         command: &Command,
+        route: Route,
         tenants: Option<&Tenants>,
         call: &CallContext,
     ) -> Result<Self, Status> {
@@ -113,7 +116,7 @@ impl WriteCost {
             is_limited && matches!(command.request, Some(Request::Txn(_))) && context.large_txns().is_busy();
         let rated = tenants.filter(|tenants| tenants.has_byte_rate());
         let mut rows = Footprint::of(command, switch.is_some() || takes_turns);
-        let (estimate, most) = (rows.estimate(counts, limits), CostLimits::of(context.member()));
+        let (estimate, most) = (rows.estimate(counts, limits), CostLimits::of(limits, route));
 
         // Drops what cannot exceed a limit.
         let may_keep_too_much = rows.kept_bytes_bound(limits) > most.value_bytes;
@@ -131,7 +134,7 @@ impl WriteCost {
         let guards_memory =
             may_keep_too_much || !(rows.attached.is_empty() && rows.deleted.is_empty() && rows.returned.is_empty());
         if !guards_memory && rows.kept.is_empty() && rows.reads.is_empty() && rows.ranges.is_empty() {
-            return Ok(Self { hidden_bytes: estimate, has_large_ranges: false });
+            return Ok(Self { hidden_bytes: estimate, has_large_ranges: false, is_measured: false });
         }
 
         let measured = Box::pin(try_write(context, command, (rows, guards_memory), rated, call)).await?;
@@ -144,7 +147,11 @@ impl WriteCost {
         }
         most.check(&measured)?;
         let deletion = deletion_bytes(measured.deleted_weight).saturating_add(measured.returned_bytes);
-        Ok(Self { hidden_bytes: estimate.saturating_add(deletion), has_large_ranges: measured.has_large_ranges })
+        Ok(Self {
+            hidden_bytes: estimate.saturating_add(deletion),
+            has_large_ranges: measured.has_large_ranges,
+            is_measured: true,
+        })
     }
 }
 
@@ -174,7 +181,8 @@ async fn try_write(
         if authorize_in(view, &caller, &needs).is_err() || keyed.as_ref().is_some_and(is_repetition) {
             return Ok(Measured::default());
         }
-        rows.measure(view, shared.member().key_counts(), CostLimits::of(shared.member()))
+        let member = shared.member();
+        rows.measure(view, member.key_counts(), CostLimits::of(member.limits(), route::current(member, Need::Write)))
     };
     let waits = guards_memory && call.class.priority() != Priority::P0;
     let class = if waits { RequestClass::Continuation } else { call.class };
@@ -294,10 +302,9 @@ impl Footprint {
 }
 
 impl CostLimits {
-    fn of(member: &Member) -> Self {
-        let limits = member.limits();
+    fn of(limits: &Limits, route: Route) -> Self {
         // A larger revision of a migration's source would cause a new copy.
-        if member.forwards() {
+        if route == Route::Source {
             return Self {
                 keys: limits.delete_keys_max.min(FORWARDED_KEYS_MAX),
                 value_bytes: FORWARDED_VALUE_BYTES_MAX,

@@ -40,7 +40,7 @@ use super::kv::KvService;
 use super::lease::LeaseService;
 use crate::api::call::shutdown::TerminationSignal;
 use crate::api::call::{ApiContext, CallContext};
-use crate::api::{ApiOptions, ClientKind, grpc_status};
+use crate::api::{ApiOptions, ClientKind, grpc_status, route, write};
 use crate::member::Deadline;
 use crate::net;
 use crate::requests::{LockOutcome, LockWaiter};
@@ -166,7 +166,7 @@ impl LockRecipe {
             biased;
             () = answer.closed() => Err(Status::cancelled("context canceled")),
             stopped = stopping.shutdown_requested() => Err(stopped),
-            () = self.context.health().wait_for(Condition::Detached) => Err(self.context.reject_as_detached()),
+            () = self.context.health().wait_for(Condition::Detached) => Err(route::detached(self.context.member())),
             // The key would reach the front unnoticed, and block all others.
             () = self.context.health().wait_until_stalled() => Err(grpc_status::lagging()),
             waited = self.context.reads().wait_for_lock(&enqueued.waiter) => match waited {
@@ -306,7 +306,7 @@ impl LockRecipe {
         // A grant belongs to no prefix, so a caller whose write will be rejected could still fill the log with them.
         let (admission, keys) = (self.context.admission(), KeyRange::from_wire(key.clone(), Bytes::new()));
         let needs = [RequiredAccess::Write(keys)];
-        self.context.authorize_write(&needs, &call).await?;
+        write::authorize(&self.context, &needs, &call).await?;
         let tenants = admission.find_tenants(&call.caller, || needs.to_vec());
         let checked = tenants.and_then(|tenants| Ok(tenants.check_rates()?));
         checked.map_err(|error| admission.count_rejection(error, call.class.priority()))?;

@@ -41,7 +41,7 @@ use crate::api::call::{ApiContext, RequiredRole, RpcMethod, requires_leader};
 use crate::api::proxy::{Proxy, ProxyClient};
 use crate::api::wire::response_stream::streamed;
 use crate::api::wire::transport;
-use crate::api::{ApiOptions, grpc_status};
+use crate::api::{ApiOptions, grpc_status, route};
 use crate::health::Health;
 use crate::net;
 
@@ -102,7 +102,7 @@ impl Watch for WatchService {
                 let next = tokio::select! {
                     biased;
                     status = &mut stopped => Err(status),
-                    () = &mut detached => Err(context.reject_as_detached()),
+                    () = &mut detached => Err(route::detached(context.member())),
                     next = stream.next() => next,
                 };
                 match next {

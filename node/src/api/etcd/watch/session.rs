@@ -20,9 +20,9 @@ use tonic::{Code, Status};
 
 use super::WatchService;
 use super::requests::{NextRequest, Requests};
-use crate::api::ClientKind;
 use crate::api::call::{ApiContext, RpcMethod, StreamCaller, requires_leader};
 use crate::api::grpc_status::{self, OrStatus as _};
+use crate::api::{ClientKind, route};
 use crate::member::Deadline;
 
 /// Progress notices are spread over this fraction of the interval.
@@ -255,7 +255,7 @@ impl Session {
         let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return Ok(None) };
         let context = &self.context;
         let needs = || auth::required_access(KeyRequest::Watch(&watched_range(create)));
-        context.check_keys_are_here(self.client_kind, caller, needs)?;
+        route::check_keys_are_here(context, self.client_kind, caller, needs)?;
         if let Some(switch) = context.member().switched_off(Feature::WatchHistory)
             && (1..context.member().revision()?.0 - RECENT_REVISIONS).contains(&create.start_revision)
         {
@@ -292,7 +292,7 @@ impl Session {
             }
             let rejected = match self.stream_caller.reauthorize(&caller, &needs) {
                 Ok(()) if self.client_kind == ClientKind::Migration => continue,
-                Ok(()) => match self.context.reject_by_split(&keys) {
+                Ok(()) => match route::reject_by_split(self.context.member(), &keys) {
                     Some(moved) => moved,
                     None => continue,
                 },
