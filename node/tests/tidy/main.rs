@@ -55,6 +55,7 @@ const FILE_RULES: &[fn(&Source) -> Vec<Finding>] = &[
     error_texts::check,
     structure::structs,
     structure::callers,
+    structure::routing,
     lengths::files,
     lengths::functions,
     lengths::lines,

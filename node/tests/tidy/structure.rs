@@ -20,6 +20,17 @@ const ONE_CALLER: [(&str, &str, &str); 2] = [
 /// Its `transfer_leader` is the message to the target.
 const TRANSPORT: &str = "raft/transport/";
 
+/// Methods that read the role of the cluster. In the API, only `route/` may call them.
+const ROLE_PREDICATES: [&str; 7] = [
+    "check_not_moved",
+    "check_primary",
+    "check_writable",
+    "forwards",
+    "forwards_renewals",
+    "hides_keys",
+    "is_in_doubt",
+];
+
 /// Counts the Rust files of each folder, and the subfolders that have some.
 pub fn folders(sources: &[Source]) -> Vec<Finding> {
     let mut entries: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
@@ -69,6 +80,17 @@ pub fn callers(source: &Source) -> Vec<Finding> {
         findings.extend(further.map(|pair| Finding::new(&source.path, pair[1].line, format!("calls `{method}`"), why)));
     }
     findings
+}
+
+pub fn routing(source: &Source) -> Vec<Finding> {
+    if !source.in_node().is_some_and(|inside| inside.starts_with("api/") && !inside.starts_with("api/route/")) {
+        return Vec::new();
+    }
+    let tokens = source.shipped_tokens();
+    let calls =
+        tokens.windows(2).filter(|pair| pair[0].text == "." && ROLE_PREDICATES.contains(&pair[1].text.as_str()));
+    let why = "handlers that decide for themselves come to disagree: match on a `Route` of api/route/";
+    calls.map(|pair| Finding::new(&source.path, pair[1].line, format!("calls `{}`", pair[1].text), why)).collect()
 }
 
 /// Comments and documents name files by the end of their path, such as `wal/mod.rs`.
@@ -129,6 +151,13 @@ mod tests {
         let found = |path: &str, calls: usize| callers(&Source::new(path, &"r.transfer_to(x);".repeat(calls))).len();
         let controller = "node/src/control/leadership/mod.rs";
         assert_eq!([found(controller, 1), found(controller, 2), found("node/src/control/space/mod.rs", 1)], [0, 1, 1]);
+    }
+
+    #[test]
+    fn routing_in_a_handler_is_found() {
+        let found = |path| routing(&Source::new(path, "member.check_primary()?;")).len();
+        let paths = ["node/src/api/etcd/kv.rs", "node/src/api/route/mod.rs", "node/src/requests/leases.rs"];
+        assert_eq!(paths.map(found), [1, 0, 0]);
     }
 
     #[test]
