@@ -118,12 +118,7 @@ impl OperationsService {
         let is_open = !self.context.member().auth_cache().is_enabled();
         let empty_password = self.has_empty_root_password().await?.then_some("root's password is empty; change it");
         let open = is_open.then_some("off, so every client is root; see docs/operate/users.md");
-        let of_state = [
-            ("authentication", open.or(empty_password)),
-            ("peer-port", self.peer_port.open_reason()),
-            // Always passes, because members sign their tokens. Programs may look for it in the list.
-            ("tokens", None),
-        ];
+        let of_state = [("authentication", open.or(empty_password)), ("peer-port", self.peer_port.open_reason())];
         let checks = Arc::clone(&self.checks);
         let of_settings = rt::spawn_blocking(move || checks()).await.map_err(|it| Status::internal(it.to_string()))?;
         let checks = of_state.map(|(name, finding)| (name, finding.map(str::to_owned))).into_iter();
