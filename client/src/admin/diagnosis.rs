@@ -1,32 +1,24 @@
 //! What is wrong with a cluster: the problems that its members report, and why others do not answer. Holdfast only.
 //!
-//! All endpoints are queried at once, and every other member as soon as an answer lists it. A member waits only briefly
-//! for its peers, so that both rounds fit into two seconds.
+//! All members are queried (`gatherer`), within two seconds.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use holdfast_proto::pod::adapt_to_pods;
 use holdfast_proto::reason::{Cause, Reason};
 use holdfast_proto::remedy::Remedy;
 use holdfast_proto::status_text::{STALE_DISK, STARTING};
-use holdfast_proto::v1::{Problem, TopologyMember, TopologyRequest, TopologyResponse};
+use holdfast_proto::v1::{Problem, TopologyMember, TopologyResponse};
 use tonic::{Code, Status};
 
 use crate::admin::advice::{Explanation, explain_missing_answer};
-use crate::admin::topology::{
-    UNREACHABLE, best_view, cluster_found_by, cluster_of, removed, sees_working_leader, topology_at,
-};
-use crate::connection::connect::{reason, url_of};
+use crate::admin::gatherer::{Replies, Scope};
+use crate::admin::topology::{UNREACHABLE, best_view, cluster_of, removed, sees_working_leader};
+use crate::connection::connect::reason;
 use crate::retry::{self, FailureKind, RequestKind};
 use crate::{Client, Error, rt};
 
 const TIME_MAX: Duration = Duration::from_millis(1800);
-/// For one member, with connecting and logging in.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(1200);
-const PEER_WAIT_MS: u32 = 600;
 
 /// The result of [`Client::diagnose`].
 #[derive(Clone, Debug)]
@@ -38,20 +30,13 @@ pub struct Diagnosis {
     pub problems: Vec<Problem>,
 }
 
-/// The answers of members, and the failures by URL.
-#[derive(Default)]
-struct Replies {
-    answers: Vec<TopologyResponse>,
-    failures: BTreeMap<String, Status>,
-}
-
 impl Client {
     /// Finds out what is wrong, in less than two seconds. Needs no quorum, and also explains why no member answers.
     ///
     /// # Errors
     /// [`Error::Rejected`] if members only reject the request: without a login, or on a server other than Holdfast.
     pub async fn diagnose(&self) -> Result<Diagnosis, Error> {
-        let replies = self.query_all_members().await;
+        let replies = self.gather_topology(Scope::AllMembers { end: rt::Instant::now() + TIME_MAX }).await;
         let best = best_view(&replies.answers);
         // Members with a leader check the login, and those without one do not. The view of these may be wrong.
         let is_decisive = |status: &&Status| {
@@ -75,39 +60,6 @@ impl Client {
         }
         problems.extend(replies.strangers(topology));
         Ok(Diagnosis { topology: Some(topology.clone()), problems: adapt_to_pods(problems, topology) })
-    }
-
-    async fn query_all_members(&self) -> Replies {
-        let end = rt::Instant::now() + TIME_MAX;
-        let query = async |address: String, cluster_id: Option<u64>| {
-            let deadline = end.min(rt::Instant::now() + ANSWER_TIMEOUT);
-            let answer =
-                topology_at(&self.core, &address, cluster_id, TopologyRequest { peer_wait_ms: PEER_WAIT_MS }, deadline);
-            (url_of(&address), answer.await)
-        };
-        let mut queried: BTreeSet<String> = self.endpoints().iter().map(|address| url_of(address)).collect();
-        let mut queries: FuturesUnordered<_> = self.endpoints().into_iter().map(|given| query(given, None)).collect();
-        let mut replies = Replies::default();
-        while let Some((url, result)) = queries.next().await {
-            let (cluster_id, mut new) = match &result {
-                Ok(answer) => {
-                    let is_new = |member: &&TopologyMember| !member.client_urls.iter().any(|url| queried.contains(url));
-                    let new = answer.members.iter().filter(is_new).filter_map(|member| member.client_urls.first());
-                    (cluster_of(answer), new.cloned().collect())
-                }
-                Err(status) => cluster_found_by(status).map_or((None, Vec::new()), |(id, urls)| (Some(id), urls)),
-            };
-            // A later query would take a slow member for a frozen one.
-            if rt::time_until(end) > Duration::from_millis(PEER_WAIT_MS.into()) {
-                new.retain(|url: &String| queried.insert(url.clone()));
-                queries.extend(new.into_iter().map(|url| query(url, cluster_id)));
-            }
-            match result {
-                Ok(answer) => replies.answers.push(answer),
-                Err(status) => drop(replies.failures.insert(url, status)),
-            }
-        }
-        replies
     }
 }
 
@@ -199,7 +151,7 @@ mod tests {
         let docs = |health: &str, error: &str| {
             let member =
                 TopologyMember { id: 1, health: health.into(), client_urls: vec!["a".into()], ..Default::default() };
-            let replies = Replies { answers: Vec::new(), failures: [("a".into(), Status::unavailable(error))].into() };
+            let replies = Replies { failures: [("a".into(), Status::unavailable(error))].into(), ..Replies::default() };
             let mut problems = vec![Problem { member_id: 1, doc: "of its peers".into(), ..Problem::default() }];
             replies.add_own_view(&member, &mut problems);
             problems.into_iter().map(|problem| problem.doc).collect::<Vec<_>>()

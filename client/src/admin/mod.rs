@@ -2,7 +2,7 @@
 //!
 //! | purpose | modules |
 //! |---|---|
-//! | observe a cluster | `diagnosis`, `topology`, `operations`, `inspect`, `scrub` |
+//! | observe a cluster | `diagnosis`, `topology`, their `gatherer`, `operations`, `inspect`, `scrub` |
 //! | change members or settings | `bootstrap`, `cluster`, `maintenance`, `upgrade`, `policy` |
 //! | save and restore data | `archive`, `snapshot`, `restore` |
 //! | switch to another cluster | `replication`, `migration` |
@@ -17,6 +17,7 @@ pub(crate) mod archive;
 mod bootstrap;
 pub(crate) mod cluster;
 pub(crate) mod diagnosis;
+mod gatherer;
 mod inspect;
 pub(crate) mod long_operation;
 mod maintenance;

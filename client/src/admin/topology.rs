@@ -1,36 +1,19 @@
 //! Topology: zones, leadership, replication lag, and whether the cluster survives the loss of a zone. Holdfast only.
 //!
-//! Members that are cut off or outdated see another cluster than the leader. So all endpoints are queried at once, and
-//! if no leader of a working cluster answers, the members they list too. The leader's answer is returned if there is
-//! one; else that of a member that sees a working leader.
+//! Members that are cut off or outdated see another cluster than the leader, so `gatherer` asks several. The leader's
+//! answer is returned if there is one; else that of a member that sees a working leader.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use futures::future::join_all;
-use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use holdfast_proto::etcdserverpb::{ResponseHeader, StatusRequest};
-use holdfast_proto::metadata::{CLUSTER_ID, MEMBERS};
-use holdfast_proto::reason::{Origin, Reason};
-use holdfast_proto::status_text::NO_LOGIN;
-use holdfast_proto::v1::topology_client::TopologyClient;
 use holdfast_proto::v1::topology_member::Role;
-use holdfast_proto::v1::{Availability, TopologyMember, TopologyRequest, TopologyResponse};
-use tonic::{Code, Status};
+use holdfast_proto::v1::{Availability, TopologyMember, TopologyResponse};
+use tonic::Status;
 
-use crate::client_core::ClientCore;
-use crate::connection::connect::url_of;
-use crate::connection::endpoints::Target;
+use crate::admin::gatherer::Scope;
 use crate::retry::{self, RequestKind};
-use crate::{Client, Error, not_connected, rt};
+use crate::{Client, Error};
 
-/// How long one member may take to accept a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long one member may take to answer. The member itself waits one second for the other members.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The least time that is left for an answer of a member, to the client or to a peer.
-const ROUND_TRIP_MAX: Duration = Duration::from_millis(150);
 /// Health of a member that does not answer its peers.
 pub(crate) const UNREACHABLE: &str = "unreachable";
 /// Health of a removed member that is still running.
@@ -44,132 +27,23 @@ impl Client {
     /// [`Error::Unavailable`] if no member answers; [`Error::Rejected`] with code `Unimplemented` from a server other
     /// than Holdfast.
     pub async fn topology(&self) -> Result<TopologyResponse, Error> {
-        let given = self.endpoints();
-        let ((mut seen, mut failed), checked) =
-            futures::join!(self.query_topology(&given, None), self.check_endpoints());
+        let (mut replies, checked) = futures::join!(self.gather_topology(Scope::UntilLeader), self.check_endpoints());
         checked?;
-        if failed.as_ref().is_some_and(|status| self.core.is_token_error(status.message())) {
-            (seen, failed) = self.query_topology(&given, None).await;
+        if replies.endpoint_failure.as_ref().is_some_and(|status| self.core.is_token_error(status.message())) {
+            replies = self.gather_topology(Scope::UntilLeader).await;
         }
-        if let Some((cluster_id, urls)) = failed.as_ref().filter(|_| seen.is_empty()).and_then(cluster_found_by) {
-            (seen, _) = self.query_topology(&urls, Some(cluster_id)).await;
-        }
-        let Some(best) = best_view(&seen) else {
-            return Err(retry::into_error(
-                RequestKind::Read,
-                &failed.unwrap_or_else(|| Status::unavailable("no endpoint")),
-            ));
+        let Some(mut best) = best_view(&replies.answers).cloned() else {
+            let failure = replies.endpoint_failure.unwrap_or_else(|| Status::unavailable("no endpoint"));
+            return Err(retry::into_error(RequestKind::Read, &failure));
         };
-        if best.availability() != Availability::Available || !is_from_leader(best) {
-            let is_given = |url: &String| given.iter().any(|known| url_of(known) == url_of(url));
-            let others = best.members.iter().filter(|member| !member.client_urls.iter().any(is_given));
-            let others: Vec<String> = others.filter_map(|member| member.client_urls.first().cloned()).collect();
-            let (more, _) = self.query_topology(&others, cluster_of(best)).await;
-            seen.extend(more);
-        }
-        let mut best = best_view(&seen).cloned().unwrap_or_default();
-        best.warnings.extend(unreachable_for_peers(&best, &seen));
-        best.warnings.extend(removed(&best, &seen));
+        best.warnings.extend(unreachable_for_peers(&best, &replies.answers));
+        best.warnings.extend(removed(&best, &replies.answers));
         Ok(best)
     }
-
-    /// The answers, and the most informative failure.
-    async fn query_topology(
-        &self,
-        endpoints: &[String],
-        cluster_id: Option<u64>,
-    ) -> (Vec<TopologyResponse>, Option<Status>) {
-        let deadline = rt::Instant::now() + self.core.options.request_timeout.min(ANSWER_TIMEOUT);
-        let query = |endpoint| topology_at(&self.core, endpoint, cluster_id, TopologyRequest::default(), deadline);
-        let response = join_all(endpoints.iter().map(String::as_str).map(query)).await;
-        let (mut answers, mut failed) = (Vec::new(), None::<Status>);
-        for answer in response {
-            match answer {
-                Ok(answer) => answers.push(answer),
-                Err(status) if failed.as_ref().is_none_or(|known| explains_more(&status, known)) => {
-                    failed = Some(status);
-                }
-                Err(_) => {}
-            }
-        }
-        (answers, failed)
-    }
-}
-
-/// The topology as seen by one member. Sent without a token, because tokens cannot be issued without a leader.
-///
-/// `cluster_id` is that of the cluster which has advertised `endpoint`. Another one gets no password or token.
-pub(crate) async fn topology_at(
-    core: &ClientCore,
-    endpoint: &str,
-    cluster_id: Option<u64>,
-    mut request: TopologyRequest,
-    deadline: rt::Instant,
-) -> Result<TopologyResponse, Status> {
-    let begun = rt::Instant::now();
-    let slot = core.endpoints.pick(&Target::At(endpoint.to_owned()));
-    let mut connection = core.open(&slot, deadline.min(begun + CONNECT_TIMEOUT)).await?;
-    let left = || deadline.saturating_duration_since(rt::Instant::now());
-    let silent = |_| Status::new(Code::DeadlineExceeded, format!("no response: {endpoint}"));
-    let check_cluster = |header: Option<ResponseHeader>| match (header.unwrap_or_default().cluster_id, cluster_id) {
-        (found, Some(expected)) if found != expected => {
-            // An advertised URL may lead elsewhere, for example behind a tunnel.
-            let mismatch = Reason::ClusterIdMismatch.words();
-            Err(not_connected(format_args!("{endpoint}: {mismatch}: {found:x}, expected {expected:x}")))
-        }
-        _ => Ok(()),
-    };
-    if core.has_identity() {
-        let mut member = MaintenanceClient::new(connection.channel.clone());
-        // A member that is starting holds a call for a part of its timeout, and then reports what it waits for.
-        let mut request_of_status = tonic::Request::new(StatusRequest {});
-        request_of_status.set_timeout(left());
-        let has_leader = match rt::timeout(left(), member.status(request_of_status)).await.map_err(silent)? {
-            // Newer versions of etcd need a login for this. The next call shows that they have no topology.
-            Err(status) if status.code() == Code::InvalidArgument => false,
-            status => {
-                let status = status?.into_inner();
-                check_cluster(status.header)?;
-                status.leader != 0
-            }
-        };
-        if has_leader {
-            connection = core.authenticate_connection(&slot, connection, deadline).await?;
-            // A login waits for an election. The member would look frozen if its wait for the peers took the rest.
-            let peer_wait = left().saturating_sub(ROUND_TRIP_MAX);
-            if request.peer_wait_ms > 0 && peer_wait < ROUND_TRIP_MAX {
-                return Err(not_connected(format_args!("{NO_LOGIN}: {endpoint}: too late for the request")));
-            }
-            request.peer_wait_ms = request.peer_wait_ms.min(peer_wait.as_millis() as u32);
-        }
-    }
-    let mut request = tonic::Request::new(request);
-    request.set_timeout(left());
-    let answer = rt::timeout(left(), TopologyClient::new(connection.channel).topology(request)).await;
-    let answer = answer.map_err(silent)??.into_inner();
-    check_cluster(answer.header)?;
-    Ok(answer)
 }
 
 pub(crate) fn cluster_of(answer: &TopologyResponse) -> Option<u64> {
     answer.header.map(|header| header.cluster_id)
-}
-
-/// The id and the client URLs of the cluster that a member has found while it waits to join.
-pub(crate) fn cluster_found_by(rejection: &Status) -> Option<(u64, Vec<String>)> {
-    let text = |name: &str| rejection.metadata().get(name)?.to_str().ok();
-    let urls = text(MEMBERS)?.split(',').filter(|url| !url.is_empty()).map(str::to_owned);
-    Some((u64::from_str_radix(text(CLUSTER_ID)?, 16).ok()?, urls.collect()))
-}
-
-/// A rejection explains more than a member that is not ready, and that more than a missing answer.
-fn explains_more(status: &Status, known: &Status) -> bool {
-    let rank = |status: &Status| match retry::classify(status) {
-        retry::FailureKind::Rejected => 2,
-        _ if Origin::of(status.message()) == Origin::Etcd => 1,
-        _ => 0,
-    };
-    rank(status) > rank(known)
 }
 
 /// Whether the answer is from a removed member, and therefore outdated.
@@ -179,7 +53,7 @@ fn is_from_removed_member(answer: &TopologyResponse) -> bool {
 }
 
 /// Whether the answer is from a member that leads.
-fn is_from_leader(answer: &TopologyResponse) -> bool {
+pub(crate) fn is_from_leader(answer: &TopologyResponse) -> bool {
     let id = answer.header.as_ref().map_or(0, |header| header.member_id);
     answer.members.iter().any(|member| member.id == id && member.role() == Role::Leader)
 }
@@ -277,15 +151,6 @@ mod tests {
             member.role = if member.id == of { Role::Leader } else { Role::Follower }.into();
         }
         view
-    }
-
-    #[test]
-    fn most_informative_failure_is_reported() {
-        let rejected = Status::unavailable("connection refused");
-        let waiting = Status::unavailable("etcdserver: no leader: waiting for bootstrap quorum: 1 of 2 ready");
-        let denied = Status::permission_denied("etcdserver: permission denied");
-        assert!(explains_more(&waiting, &rejected) && explains_more(&denied, &waiting));
-        assert!(!explains_more(&rejected, &waiting) && !explains_more(&waiting, &waiting.clone()));
     }
 
     #[test]
