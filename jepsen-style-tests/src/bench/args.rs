@@ -9,7 +9,7 @@ use clap::{Parser, Subcommand, ValueEnum, value_parser};
 use serde::Serialize;
 
 use crate::bench::target::BenchKind;
-use crate::bench::{kubernetes, overhead, scenarios};
+use crate::bench::{overhead, scenarios};
 
 const CLIENTS: [u32; 4] = [1, 64, 256, 1000];
 const VALUE_BYTES: [u32; 2] = [256, 4096];
@@ -26,8 +26,6 @@ pub struct Cli {
 
 #[derive(Subcommand)]
 pub enum BenchCommand {
-    /// The load of a Kubernetes control plane: at a fixed rate, then the highest rate that each server sustains
-    Kubernetes(kubernetes::KubernetesArgs),
     /// What the archive, the scrub, idempotency keys or a large state cost clients: short runs with it and without
     Overhead(overhead::OverheadArgs),
     /// Up to ten times the load that each server can serve: goodput, and the latency of locks and keep-alives

@@ -15,7 +15,6 @@
 //!   report     medians, paired ratios
 //!   table      Markdown tables
 //!   machine    where it ran
-//!   kubernetes another benchmark: the load of a Kubernetes control plane
 //!   overhead   another benchmark: Holdfast with and without its archive, a running scrub, or a large state
 //!   overload   another benchmark: open-loop load beyond capacity
 //!   scenarios  more benchmarks beside etcd: three zones, other workloads, millions of keys
@@ -39,7 +38,6 @@ mod connection;
 mod dataset;
 mod error;
 mod host;
-mod kubernetes;
 mod latency;
 mod load;
 mod null_server;
@@ -65,7 +63,6 @@ pub(crate) use target::{etcd_version, etcds, numbers};
 pub fn main() -> ExitCode {
     let cli = Cli::parse();
     let setup = match &cli.command {
-        Some(BenchCommand::Kubernetes(args)) => &args.setup,
         Some(BenchCommand::Overhead(args)) => &args.setup,
         Some(BenchCommand::Overload(args)) => &args.setup,
         Some(BenchCommand::Zones(args)) => &args.rounds.setup,
@@ -81,7 +78,6 @@ pub fn main() -> ExitCode {
     };
     let done = match cli.command {
         Some(BenchCommand::NullServer { listen }) => runtime.block_on(null_server::serve(listen)).map(|()| 0),
-        Some(BenchCommand::Kubernetes(args)) => runtime.block_on(until_signalled(kubernetes::measure(args))),
         Some(BenchCommand::Overhead(args)) => runtime.block_on(until_signalled(overhead::measure(args))),
         Some(BenchCommand::Overload(args)) => runtime.block_on(until_signalled(overload::measure(args))),
         Some(BenchCommand::Zones(args)) => runtime.block_on(until_signalled(scenarios::zones::measure(args))),

@@ -21,27 +21,6 @@ fn bench(options: &str, folder: &Path) -> serde_json::Value {
     serde_json::from_slice(&record).expect("JSON")
 }
 
-/// The generator checks revisions, lists and watch events, and exits with 2 after an error.
-#[test]
-fn small_kubernetes_load_has_no_errors() {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    let options = "kubernetes --only holdfast --nodes 100 --renew-seconds 2 --pods-per-second 5 --pods 250 \
-                   --watches 20 --list-seconds 1 --page 100 --seconds 2 --warm-up 2 --rounds 1 --no-maximum";
-    let record = bench(options, folder);
-    let measured = &record["runs"][0]["measured"];
-    let operations = measured["operations"].as_array().expect("operations");
-    let count = |name: &str| {
-        let found = operations.iter().find(|one| one["operation"] == name);
-        found.and_then(|one| one["count"].as_u64()).unwrap_or(0)
-    };
-    assert_eq!(count("renew node lease"), 100, "each node renews once in the window: {measured}");
-    for operation in ["create pod", "update pod", "delete pod", "create event", "watch event"] {
-        assert!(count(operation) > 0, "{operation}: {measured}");
-    }
-    let lists = ["list, all pages", "list, one page", "list, streamed"].map(count);
-    assert_eq!(lists, [1, 3, 1], "{measured}");
-}
-
 #[test]
 fn overload_is_served_in_part_and_rejected_in_part() {
     let folder = tempfile::tempdir().expect("a temporary folder");
