@@ -4,6 +4,7 @@
 //! Values are slices of one random block: they do not compress and need no copy. A key contains the size of its value,
 //! `bench/4096/00000017`, so that the null server can answer a get.
 
+use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,14 +12,53 @@ use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng, RngExt, SeedableRng};
-
-use crate::bench::args::{BenchCase, BenchWorkload};
+use serde::Serialize;
 
 /// Much more than a server compresses at a time.
 const NOISE_BYTES: usize = 4 * 1024 * 1024;
 const MIXED_PUT_PERCENT: u32 = 20;
 /// The default of Kubernetes' clients.
-pub const PAGE_KEYS: u32 = 500;
+const PAGE_KEYS: u32 = 500;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum BenchWorkload {
+    Put,
+    /// Linearizable read.
+    Get,
+    /// Serializable read, from the member's own state.
+    SerializableGet,
+    /// 80 % linearizable gets, 20 % puts.
+    Mixed,
+    /// The first page of a list from a random key on, with the count. The null server cannot answer it.
+    FirstPage,
+}
+
+impl fmt::Display for BenchWorkload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Put => "put",
+            Self::Get => "linearizable get",
+            Self::SerializableGet => "serializable get",
+            Self::Mixed => "mixed (80 % linearizable get, 20 % put)",
+            Self::FirstPage => "first page",
+        })
+    }
+}
+
+/// Clients that each have one request in flight.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct ClosedLoop {
+    pub workload: BenchWorkload,
+    pub value_bytes: u32,
+    pub clients: u32,
+}
+
+impl fmt::Display for ClosedLoop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}, {} B, {} clients", self.workload, self.value_bytes, self.clients)
+    }
+}
 
 #[derive(Clone)]
 pub struct Dataset {
@@ -79,7 +119,7 @@ impl Dataset {
         order.into_iter().map(move |key| (key, self.value(&mut rng)))
     }
 
-    pub fn requests(self: &Arc<Self>, case: &BenchCase, round: u32, client: u32) -> Requests {
+    pub fn requests(self: &Arc<Self>, case: &ClosedLoop, round: u32, client: u32) -> Requests {
         let stream = (u64::from(round) << 32) | u64::from(client);
         let seed = self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(stream);
         Requests { dataset: Arc::clone(self), workload: case.workload, rng: SmallRng::seed_from_u64(seed) }
@@ -147,8 +187,8 @@ fn get(key: Bytes, consistency: Consistency) -> BenchRequest {
 mod tests {
     use super::*;
 
-    fn case(workload: BenchWorkload) -> BenchCase {
-        BenchCase { workload, value_bytes: 256, clients: 2 }
+    fn case(workload: BenchWorkload) -> ClosedLoop {
+        ClosedLoop { workload, value_bytes: 256, clients: 2 }
     }
 
     fn draws(seed: u64, workload: BenchWorkload, client: u32) -> Vec<(Bytes, Bytes)> {

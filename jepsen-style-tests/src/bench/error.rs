@@ -15,6 +15,8 @@ pub enum BenchError {
     NotADisk { path: PathBuf, file_system: String },
     #[error("not found: {what}; {hint}")]
     NoServer { what: &'static str, hint: &'static str },
+    #[error("unknown workload: {name}; use one of {known}")]
+    UnknownWorkload { name: String, known: String },
     #[error("program is a script: {}, its CPU time is not the server's; name the binary", path.display())]
     Wrapper { path: PathBuf },
     #[error("start failed: {}: {source}", path.display())]

@@ -27,9 +27,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use crate::bench::args::BenchCase;
 use crate::bench::connection::{self, Caller, Connection};
-use crate::bench::dataset::{BenchRequest, Dataset, Requests};
+use crate::bench::dataset::{BenchRequest, ClosedLoop, Dataset, Requests};
 use crate::bench::error::BenchError;
 use crate::bench::host::proc_stat::{self, ThreadTimes};
 use crate::bench::latency::{Latencies, Percentiles};
@@ -39,7 +38,7 @@ const STRAGGLER_LIMIT: Duration = Duration::from_secs(10);
 const AFTER_AN_ERROR: Duration = Duration::from_millis(10);
 
 pub struct BenchLoad {
-    pub case: BenchCase,
+    pub case: ClosedLoop,
     pub round: u32,
     pub dataset: Arc<Dataset>,
     /// The leader's first.
@@ -381,7 +380,7 @@ mod tests {
     use holdfast_proto::mvccpb::KeyValue;
 
     use super::*;
-    use crate::bench::args::BenchWorkload;
+    use crate::bench::dataset::BenchWorkload;
     use crate::bench::null_server;
 
     async fn run_against_nothing(workload: BenchWorkload, value_bytes: u32) -> Measured {
@@ -392,7 +391,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         let load = BenchLoad {
-            case: BenchCase { workload, value_bytes, clients: 3 },
+            case: ClosedLoop { workload, value_bytes, clients: 3 },
             round: 0,
             dataset: Dataset::new(10, value_bytes, 1),
             urls: vec![url],
@@ -444,7 +443,7 @@ mod tests {
         let (caller, connection) = connection::connect(&url).await.expect("the kernel accepts it");
         drop(listener);
         let clock = Arc::new(Clock(AtomicU8::new(Phase::Window as u8)));
-        let case = BenchCase { workload: BenchWorkload::Put, value_bytes: 1, clients: 1 };
+        let case = ClosedLoop { workload: BenchWorkload::Put, value_bytes: 1, clients: 1 };
         let client = drive(caller, Dataset::new(1, 1, 1).requests(&case, 0, 0), None, Arc::clone(&clock));
         let client = tokio::spawn(drive_connection(connection, FuturesUnordered::from_iter([client])));
         sleep(AFTER_AN_ERROR * 3).await;

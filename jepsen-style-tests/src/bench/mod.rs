@@ -1,23 +1,23 @@
 //! The benchmark: Holdfast and etcd under the same load, on the same disk and CPU.
 //!
 //! ```text
-//!   args       command line
-//!   contender  Holdfast, an etcd found on the machine, and the null server, which stores nothing
-//!   cluster    three members of one contender
-//!   process    a child process with its log and ports
-//!   campaign   order of the runs: for each case and round, one contender after another
-//!   load       one run: closed-loop clients, warm-up, window, stragglers
-//!   connection its calls, directly on HTTP/2
-//!   dataset    keys, values and requests
-//!   latency    exact percentiles
-//!   proc_stat  CPU time and memory of processes, from /proc
-//!   disk_usage size of the data folders on disk
-//!   report     medians, paired ratios
-//!   table      Markdown tables
-//!   machine    where it ran
-//!   overhead   another benchmark: Holdfast with and without its archive, a running scrub, or a large state
-//!   overload   another benchmark: open-loop load beyond capacity
-//!   scenarios  more benchmarks beside etcd: three zones, other workloads, millions of keys
+//!   cases       the table of what is measured: rates, zones and other workloads
+//!   runner      for each case and round, one contender after another
+//!   report      medians and paired ratios, in the Markdown of `table`
+//!   args        command line
+//!   target      the contenders: Holdfast, an etcd found on the machine, and `null_server`, which stores nothing
+//!   cluster     three members of one contender
+//!   load        one run of closed-loop clients: warm-up, window, stragglers
+//!   watchers    one run of many watchers
+//!   connection  their calls, directly on HTTP/2
+//!   dataset     keys, values and requests
+//!   latency     exact percentiles
+//!   host        the machine, its processes, and what they use
+//!
+//! Benchmarks that do not compare servers in rounds, and so are not in the table:
+//!   overhead    Holdfast with and without its archive, a running scrub, or a large state
+//!   overload    open-loop load beyond capacity
+//!   large       one run with millions of keys
 //! ```
 //!
 //! What makes the numbers comparable:
@@ -32,21 +32,23 @@
 //! - Every wait has a limit, and all started processes are killed, unless the benchmark itself gets `kill -9`.
 
 mod args;
-mod campaign;
+mod cases;
 mod cluster;
 mod connection;
 mod dataset;
 mod error;
 mod host;
+mod large;
 mod latency;
 mod load;
 mod null_server;
 mod overhead;
 mod overload;
 mod report;
-mod scenarios;
+mod runner;
 mod table;
 mod target;
+mod watchers;
 
 use std::process::ExitCode;
 
@@ -54,7 +56,8 @@ use clap::Parser;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
-use args::{Args, BenchCommand, BenchSetup, Cli};
+use args::{BenchCommand, BenchSetup, Cli};
+use cases::Suite;
 pub use error::BenchError;
 pub(crate) use host::disk_usage::allocated_bytes;
 pub(crate) use host::machine::{circumstances, load_average};
@@ -65,8 +68,7 @@ pub fn main() -> ExitCode {
     let setup = match &cli.command {
         Some(BenchCommand::Overhead(args)) => &args.setup,
         Some(BenchCommand::Overload(args)) => &args.setup,
-        Some(BenchCommand::Zones(args)) => &args.rounds.setup,
-        Some(BenchCommand::Workloads(args)) => &args.rounds.setup,
+        Some(BenchCommand::Zones(args) | BenchCommand::Workloads(args)) => &args.setup,
         Some(BenchCommand::Large(args)) => &args.setup,
         Some(BenchCommand::NullServer { .. }) | None => &cli.args.setup,
     };
@@ -80,10 +82,12 @@ pub fn main() -> ExitCode {
         Some(BenchCommand::NullServer { listen }) => runtime.block_on(null_server::serve(listen)).map(|()| 0),
         Some(BenchCommand::Overhead(args)) => runtime.block_on(until_signalled(overhead::measure(args))),
         Some(BenchCommand::Overload(args)) => runtime.block_on(until_signalled(overload::measure(args))),
-        Some(BenchCommand::Zones(args)) => runtime.block_on(until_signalled(scenarios::zones::measure(args))),
-        Some(BenchCommand::Workloads(args)) => runtime.block_on(until_signalled(scenarios::workloads::measure(args))),
-        Some(BenchCommand::Large(args)) => runtime.block_on(until_signalled(scenarios::large::measure(args))),
-        None => runtime.block_on(until_signalled(measure(cli.args))),
+        Some(BenchCommand::Zones(args)) => runtime.block_on(until_signalled(runner::measure(Suite::Zones, args))),
+        Some(BenchCommand::Workloads(args)) => {
+            runtime.block_on(until_signalled(runner::measure(Suite::Workloads, args)))
+        }
+        Some(BenchCommand::Large(args)) => runtime.block_on(until_signalled(large::measure(args))),
+        None => runtime.block_on(until_signalled(runner::measure(Suite::Rates, cli.args))),
     };
     match done {
         Ok(0) => ExitCode::SUCCESS,
@@ -111,14 +115,6 @@ async fn until_signalled(benchmark: impl Future<Output = Result<u64, BenchError>
         _ = hang_up.recv() => Err(BenchError::Interrupted),
         done = benchmark => done,
     }
-}
-
-/// Returns the number of failed requests.
-async fn measure(args: Args) -> Result<u64, BenchError> {
-    let plan = args.plan();
-    let record = campaign::run(&args, &plan).await?;
-    print_results(&args.setup, &report::render(&record), &record)?;
-    Ok(record.errors())
 }
 
 /// Prints the tables. With `--json`, also writes every run to that file.

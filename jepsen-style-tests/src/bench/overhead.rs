@@ -14,22 +14,21 @@ use holdfast_client::proto::v1::scrubbed_member::Result as MemberResult;
 use holdfast_client::{Client, Put, ScrubPace};
 use serde::Serialize;
 
-use super::args::{BenchCase, BenchSetup, BenchWorkload};
-use super::campaign::{create_data_folder, target_order};
+use super::args::BenchSetup;
+use super::cases::{CONNECTIONS_MAX, VALUE_BYTES};
 use super::cluster::{BenchCluster, FILL_TXN_PUTS, FILL_VALUE_BYTES_MAX};
-use super::dataset::Dataset;
+use super::dataset::{BenchWorkload, ClosedLoop, Dataset};
 use super::error::BenchError;
 use super::host::process::Ports;
 use super::load::{self, BenchLoad, Measured};
+use super::runner::{create_data_folder, target_order};
 use super::table::Table;
 use super::target::large_state_flags;
 use super::{print_results, target};
 
 const KEYS: u32 = 10_000;
-const VALUE_BYTES: u32 = 256;
-const CONNECTIONS: u32 = 64;
-const PUTS: BenchCase = BenchCase { workload: BenchWorkload::Put, value_bytes: VALUE_BYTES, clients: 256 };
-const GETS: BenchCase = BenchCase { workload: BenchWorkload::Get, value_bytes: VALUE_BYTES, clients: 64 };
+const PUTS: ClosedLoop = ClosedLoop { workload: BenchWorkload::Put, value_bytes: VALUE_BYTES, clients: 256 };
+const GETS: ClosedLoop = ClosedLoop { workload: BenchWorkload::Get, value_bytes: VALUE_BYTES, clients: 64 };
 /// Longer than the archive collects entries, so that a window has the uploads of as many writes as it makes.
 const WARM_UP: Duration = Duration::from_secs(1);
 /// A transaction of the filling has 1 MiB.
@@ -83,13 +82,13 @@ enum Feature {
 /// The runs of one workload.
 #[derive(Serialize)]
 struct Pairs {
-    case: BenchCase,
+    case: ClosedLoop,
     without: Vec<Measured>,
     with: Vec<Measured>,
 }
 
 impl Pairs {
-    fn new(case: BenchCase) -> Self {
+    fn new(case: ClosedLoop) -> Self {
         Self { case, without: Vec::new(), with: Vec::new() }
     }
 
@@ -195,7 +194,7 @@ impl Overhead<'_> {
     /// One cluster, whose clients send keys in every other run.
     async fn idempotency_keys(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
         let cluster = self.start("members", "--archive-url=").await?;
-        let mut all = vec![Pairs::new(BenchCase { clients: 1, ..PUTS }), Pairs::new(PUTS)];
+        let mut all = vec![Pairs::new(ClosedLoop { clients: 1, ..PUTS }), Pairs::new(PUTS)];
         for (pairs, first_round) in all.iter_mut().zip([0, self.args.pairs]) {
             for round in first_round..first_round + self.args.pairs {
                 for at in target_order(2, round) {
@@ -227,7 +226,7 @@ impl Overhead<'_> {
         let (mut all, mut text) = (Vec::new(), String::new());
         for (title, datasets, workloads) in parts {
             let mut some: Vec<_> =
-                workloads.iter().map(|&workload| Pairs::new(BenchCase { workload, value_bytes, ..PUTS })).collect();
+                workloads.iter().map(|&workload| Pairs::new(ClosedLoop { workload, value_bytes, ..PUTS })).collect();
             for pairs in &mut some {
                 self.take_turns(&mut clusters, datasets, pairs).await?;
             }
@@ -273,17 +272,17 @@ impl Overhead<'_> {
         Ok(cluster)
     }
 
-    async fn run(&self, cluster: &BenchCluster, case: BenchCase, round: u32) -> Result<Measured, BenchError> {
+    async fn run(&self, cluster: &BenchCluster, case: ClosedLoop, round: u32) -> Result<Measured, BenchError> {
         run_and_log(self.load(cluster, case, round).await?).await
     }
 
-    async fn load(&self, cluster: &BenchCluster, case: BenchCase, round: u32) -> Result<BenchLoad, BenchError> {
+    async fn load(&self, cluster: &BenchCluster, case: ClosedLoop, round: u32) -> Result<BenchLoad, BenchError> {
         Ok(BenchLoad {
             case,
             round,
             dataset: Arc::clone(&self.dataset),
             urls: cluster.urls(cluster.wait_replicated().await?.leader),
-            connections_max: CONNECTIONS,
+            connections_max: CONNECTIONS_MAX,
             warm_up: WARM_UP,
             window: Duration::from_secs(self.args.seconds),
             pids: cluster.pids(),

@@ -222,13 +222,6 @@ pub(crate) fn numbers(version: &str) -> Vec<u32> {
 }
 
 #[cfg(test)]
-impl BenchTarget {
-    pub fn for_test(kind: BenchKind) -> Self {
-        Self { kind, label: kind.to_string(), program: PathBuf::new(), flags: Vec::new(), peer_delay: None }
-    }
-}
-
-#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -29,12 +29,12 @@ use tonic::transport::Channel;
 use self::generator::{Counts, Generator, KvRequest};
 use self::probe::{Essential, essential_calls};
 use super::args::BenchSetup;
-use super::campaign::create_data_folder;
 use super::cluster::{BenchCluster, endpoint};
 use super::error::BenchError;
 use super::host::process::Ports;
 use super::host::{machine, proc_stat};
 use super::print_results;
+use super::runner::create_data_folder;
 use super::target::{BenchKind, BenchTarget, Ceiling};
 
 const DATA: (&str, &str) = ("data/", "data0");

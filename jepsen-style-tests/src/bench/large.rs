@@ -15,19 +15,20 @@ use http::HeaderMap;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
-use super::{CONNECTIONS_MAX, ScenarioRecord, parse_seconds};
-use crate::bench::args::{BenchCase, BenchSetup, BenchWorkload};
-use crate::bench::campaign::create_data_folder;
+use crate::bench::args::{BenchSetup, parse_seconds};
+use crate::bench::cases::CONNECTIONS_MAX;
 use crate::bench::cluster::{BenchCluster, FILL_VALUE_BYTES_MAX};
 use crate::bench::connection;
-use crate::bench::dataset::Dataset;
+use crate::bench::dataset::{BenchWorkload, ClosedLoop, Dataset};
 use crate::bench::error::BenchError;
 use crate::bench::host::process::Ports;
 use crate::bench::host::{disk_usage, proc_stat};
 use crate::bench::load::{self, BenchLoad, check_page};
 use crate::bench::print_results;
+use crate::bench::report::BenchRecord;
+use crate::bench::runner::create_data_folder;
 use crate::bench::table::{Spread, Table, mib, ms, number, ratio};
-use crate::bench::target::{BenchKind, BenchTarget, large_state_flags};
+use crate::bench::target::{BenchKind, BenchTarget, Ceiling, large_state_flags};
 
 /// On disk for each key, in addition to its value.
 const KEY_BYTES: u64 = 64;
@@ -104,7 +105,7 @@ impl LargeRun {
 
 /// Returns the number of Holdfast's failures. Those of etcd are a result.
 pub async fn measure(args: LargeArgs) -> Result<u64, BenchError> {
-    let mut record = ScenarioRecord::new(&args.setup)?;
+    let mut record = BenchRecord::new(&args.setup, Ceiling::Omitted)?;
     let state_bytes = u64::from(args.keys) * (u64::from(args.value_bytes) + KEY_BYTES);
     let reserve_bytes = u64::from(args.reserve_mib) << 20;
     let members = record.contenders[0].members() as u64;
@@ -159,7 +160,7 @@ async fn run_steps(
     cluster.wait_idle().await;
     run.add_sizes("after loading", &cluster);
     for (workload, clients) in LOADS {
-        let case = BenchCase { workload, value_bytes: args.value_bytes, clients };
+        let case = ClosedLoop { workload, value_bytes: args.value_bytes, clients };
         let measured = load::run(BenchLoad {
             case,
             // Each workload draws other keys than the one before it, which would be cached.
@@ -229,8 +230,9 @@ async fn list(url: &str, dataset: &Dataset, page: u32) -> Result<Duration, Bench
     Err(BenchError::call("list", url, format!("{why}, after {listed} keys in {:.0?}", begun.elapsed())))
 }
 
-fn render(args: &LargeArgs, record: &ScenarioRecord<LargeRun>) -> String {
-    let mut table = Table::new([vec!["figure".to_owned()], record.columns(""), vec!["ratio".to_owned()]].concat());
+fn render(args: &LargeArgs, record: &BenchRecord<LargeRun>) -> String {
+    let servers = record.contenders.iter().map(|contender| contender.kind.to_string()).collect();
+    let mut table = Table::new([vec!["figure".to_owned()], servers, vec!["ratio".to_owned()]].concat());
     for (name, _) in record.runs.iter().flat_map(|run| &run.figures) {
         if table.rows.iter().any(|row| row[0] == *name) {
             continue;

@@ -1,7 +1,7 @@
 //! Many watchers of one prefix, and one writer at a fixed rate.
 //!
 //! Each watcher has a stream of its own, and must receive every put once and in order. A value begins with the time at
-//! which its put was sent. The writer talks to the leader, and the connections of the watchers go to all members.
+//! which its put was sent. The writer uses the first URL, and the connections of the watchers go to all of them.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use http::HeaderMap;
 use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout, timeout_at};
 
-use super::{CONNECTIONS_MAX, VALUE_BYTES};
+use crate::bench::cases::VALUE_BYTES;
 use crate::bench::cluster::CALL_LIMIT;
 use crate::bench::connection::{self, Caller, ResponseStream};
 use crate::bench::error::BenchError;
@@ -31,6 +31,7 @@ pub struct WatchLoad {
     pub watchers: u32,
     /// The leader's first.
     pub urls: Vec<String>,
+    pub connections_max: u32,
     pub warm_up: Duration,
     pub window: Duration,
     pub pids: Vec<u32>,
@@ -57,7 +58,7 @@ fn key(put: u32) -> String {
 /// An operation is an event that a watcher received, and its latency begins when the put is sent.
 pub async fn run(load: WatchLoad) -> Result<Measured, BenchError> {
     let (mut connections, mut groups) = (JoinSet::new(), Vec::new());
-    let connection_count = load.watchers.min(CONNECTIONS_MAX);
+    let connection_count = load.watchers.min(load.connections_max);
     for (first, url) in (0..connection_count).zip(load.urls.iter().cycle()) {
         let (mut caller, connection) = connection::connect(url).await?;
         connections.spawn(connection);
