@@ -26,7 +26,8 @@ use crate::session::Session;
 
 pub(crate) const HELP: &str = "\
 The numbers are estimates from a sample of the calls. A call counts for its first key, and the events of a watch count
-as bytes. TIME/S is the sum of the calls' durations in each second. Without the role root, only your own calls count.";
+as bytes. TIME/S is the sum of the calls' durations in each second. Without the role root or holdfast:monitor, only
+your own calls count.";
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// Members keep no older calls.
