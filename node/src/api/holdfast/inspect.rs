@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_base::metrics::RpcKind::Unary;
 use holdfast_base::rt;
-use holdfast_base::types::{KeyRange, LeaseId, Priority, RequestClass};
+use holdfast_base::types::{KeyRange, LeaseId, Priority, RangeEnd, RequestClass};
 use holdfast_proto::v1::inspect_server::Inspect;
 use holdfast_proto::v1::{
     DiffRequest, DiffResponse, HistoryRequest, HistoryResponse, HistoryStart, ListLeasesRequest, ListLeasesResponse,
