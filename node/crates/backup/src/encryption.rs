@@ -89,7 +89,7 @@ impl Key {
         const ADVICE: &str = "a key is 64 hexadecimal digits, as from `openssl rand -hex 32`";
         let parse = |line: &str| {
             let digits: Vec<u32> = line.chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>()?;
-            let bytes: Vec<u8> = digits.chunks_exact(2).map(|pair| (pair[0] * 16 + pair[1]) as u8).collect();
+            let bytes: Vec<u8> = digits.as_chunks().0.iter().map(|[high, low]| (high * 16 + low) as u8).collect();
             Self::from_bytes(&bytes).filter(|_| digits.len() == 2 * KEY_BYTES)
         };
         let text = holdfast_proto::text::decode_lossy(content)?;
