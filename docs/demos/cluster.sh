@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Nodes on this machine, for the demos: three, unless `names` is set. They end with the script that sources this file.
+# Clusters of three nodes for the demos, started by `holdfast dev`. They end with the script that sources this file.
 #
 #   BIN=target/debug   directory with `holdfast` and `holdfastctl` (default: target/debug)
 #   KEEP=1             keep the data directory and the logs
@@ -9,29 +9,30 @@ unset "${!ETCD@}" "${!HOLDFAST@}"
 
 bin=${BIN:-target/debug}
 readonly serve="$bin/holdfast" ctl="$bin/holdfastctl"
-[ -v names ] || names=(n1 n2 n3)
-readonly names zones=(a b c)
+# shellcheck disable=SC2034 # for the scripts that source this file
+readonly names=(n1 n2 n3) zones=(zone-a zone-b zone-c)
 # Timeout for each step, in seconds.
-readonly wait_max_s=60
+readonly wait_max_s=${wait_max_s:-60}
 
 for program in "$serve" "$ctl"; do
     [ -x "$program" ] || { echo "$program is missing: run 'make demo', or set BIN to its directory." >&2; exit 1; }
 done
 
 folder=$(mktemp -d "${TMPDIR:-/tmp}/holdfast-demo.XXXXXX")
-pids=("" "" "")
-# More flags for all nodes.
-serve_flags=()
+# By the number of the node. `start_cluster` fills them.
+pids=() client_urls=() peer_urls=() commands=()
+launchers=()
+
+# A script may replace this, to end processes that are not in `pids`.
+end_others() { :; }
 
 # Ends only processes started by this script, by PID.
 clean_up() {
-    local status=$? pid
-    for pid in "${pids[@]}"; do
-        [ -z "$pid" ] || kill -9 "$pid" 2>/dev/null || true
-    done
-    for pid in "${pids[@]}"; do
-        while [ -n "$pid" ] && kill -0 "$pid" 2>/dev/null; do sleep 0.02; done
-    done
+    local status=$?
+    end_others
+    # The nodes first, so that their launcher collects their exit status.
+    kill_and_wait "${pids[@]}"
+    kill_and_wait "${launchers[@]}"
     if [ -n "${KEEP:-}" ] || [ "$status" != 0 ]; then
         echo "Data and logs are in $folder"
     else
@@ -42,16 +43,23 @@ clean_up() {
 trap clean_up EXIT
 trap 'exit 130' INT TERM
 
+kill_and_wait() { # <pid>...
+    local pid
+    for pid; do
+        [ -z "$pid" ] || kill -9 "$pid" 2>/dev/null || true
+    done
+    for pid; do
+        while [ -n "$pid" ] && kill -0 "$pid" 2>/dev/null; do sleep 0.02; done
+    done
+}
+
 step() { printf '\n== %s\n' "$*"; }
 info() { printf '   %s\n' "$*"; }
 indent() { sed 's/^/   | /'; }
 
 fail() {
     printf '\nFAILED: %s\n' "$*" >&2
-    local name
-    for name in "${names[@]}"; do
-        [ -s "$folder/$name.log" ] && { echo "--- the end of $name's log" >&2; tail -n 5 "$folder/$name.log" >&2; }
-    done
+    tail -v -n 15 "$folder"/*.log >&2 || true
     exit 1
 }
 
@@ -68,6 +76,7 @@ now_ms() { local now=$EPOCHREALTIME; echo $((${now/[.,]/} / 1000)); }
 # Whether a process listens on this loopback port.
 port_taken() { (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 
+# For other programs than Holdfast.
 ports=()
 find_ports() { # <how many>
     local port=$((20000 + RANDOM % 10000))
@@ -77,8 +86,8 @@ find_ports() { # <how many>
     done
 }
 
-client_url() { echo "http://127.0.0.1:${ports[$1]}"; }
-peer_url() { echo "http://127.0.0.1:${ports[$1 + ${#names[@]}]}"; }
+client_url() { echo "${client_urls[$1]}"; }
+peer_url() { echo "${peer_urls[$1]}"; }
 
 # The client URLs of all nodes except one.
 urls_without() { # <number, or "none">
@@ -90,41 +99,37 @@ urls_without() { # <number, or "none">
     echo "${urls[*]}"
 }
 
-start_node() { # <number>
-    spawn_node "$1" --initial-cluster "n1=$(peer_url 0),n2=$(peer_url 1),n3=$(peer_url 2)" \
-        --initial-cluster-token demo --initial-cluster-state new "${serve_flags[@]}"
+# The entries of a list in the line of `holdfast dev --json`, one on each line.
+entries() { grep -o "\"$1\":\[[^]]*" <<<"$2" | cut -d[ -f2 | tr -d '"' | tr , '\n'; } # <list> <line>
+
+# Starts three nodes, numbered from `first`, and waits for them. Continues with the data in the directory.
+start_cluster() { # <first> <directory> <flags of holdfast dev>...
+    local line
+    read -r line < <(exec "$serve" dev --data-dir "$2" --client-port 0 --log-level info --json "${@:3}" \
+        2>>"$folder/cluster-$1.log") || fail "the cluster has not started"
+    launchers[$1]=$!
+    mapfile -t -O "$1" pids < <(entries pids "$line")
+    mapfile -t -O "$1" client_urls < <(entries endpoints "$line")
+    mapfile -t -O "$1" peer_urls < <(entries peer_urls "$line")
+    mapfile -t -O "$1" commands < <(grep -o '"[^"]*","serve",[^]]*' <<<"$line")
 }
 
-spawn_node() { # <number> <flags>...
-    local i=$1
-    "$serve" serve --name "${names[i]}" --zone "${zones[i % 3]}" --data-dir "$folder/${names[i]}" \
-        --listen-client-urls "$(client_url "$i")" --advertise-client-urls "$(client_url "$i")" \
-        --listen-peer-urls "$(peer_url "$i")" --initial-advertise-peer-urls "$(peer_url "$i")" "${@:2}" \
-        >>"$folder/${names[i]}.log" 2>&1 &
-    pids[i]=$!
+restart_node() { # <number>
+    local words
+    mapfile -t words < <(sed 's/^"//; s/"$//; s/","/\n/g' <<<"${commands[$1]}")
+    "${words[@]}" >>"$folder/restarted-$1.log" 2>&1 &
+    pids[$1]=$!
     # Removes the process from the shell's job list, so that its end is not reported in the output.
     disown
 }
 
-# The status code of /readyz: 200 if the node can serve linearizable reads.
-readiness() { http_status "$1" /readyz; }
-
 http_status() { # <number> <path>
     local status=""
     {
-        exec 3<>"/dev/tcp/127.0.0.1/${ports[$1]}" || return 0
+        exec 3<>"/dev/tcp/127.0.0.1/${client_urls[$1]##*:}" || return 0
         printf 'GET %s HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n' "$2" >&3
         read -r -t 5 _ status _ <&3 || true
         exec 3>&-
     } 2>/dev/null
     echo "$status"
-}
-
-wait_ready() { # <number>
-    local i=$1 until=$((SECONDS + wait_max_s))
-    until [ "$(readiness "$i")" = 200 ]; do
-        kill -0 "${pids[i]}" 2>/dev/null || fail "${names[i]} ended while starting"
-        [ "$SECONDS" -lt "$until" ] || fail "${names[i]} is not ready after $wait_max_s s"
-        sleep 0.1
-    done
 }

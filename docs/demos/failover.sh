@@ -27,6 +27,8 @@ wait_leader() {
     echo "$found"
 }
 
+is_ready() { [ "$(http_status "$1" /readyz)" = 200 ]; } # <number>
+
 put_all() { # <first> <last> <endpoints>
     local n
     for n in $(seq "$1" "$2"); do
@@ -69,15 +71,12 @@ wait_equal_hashes() {
 
 # --- scenario ----------------------------------------------------------------------------------------------------
 
-find_ports 6
-everyone=$(urls_without none)
-
 step "1. Starting three nodes, each in its own availability zone"
+start_cluster 0 "$folder"
+everyone=$(urls_without none)
 for i in 0 1 2; do
-    start_node "$i"
-    info "${names[i]} in zone ${zones[i]}: clients at $(client_url "$i"), peers at $(peer_url "$i"), pid ${pids[i]}"
+    info "${names[i]} in ${zones[i]}: clients at $(client_url "$i"), peers at $(peer_url "$i"), pid ${pids[i]}"
 done
-for i in 0 1 2; do wait_ready "$i"; done
 lead=$(wait_leader)
 info "All three are ready; ${names[lead]} leads."
 
@@ -93,7 +92,7 @@ if command -v etcdctl >/dev/null 2>&1; then
     ETCDCTL_API=3 etcdctl --endpoints "$(client_url 1)" get demo/etcdctl | indent
 fi
 
-step "4. Killing the leader: kill -9 ${pids[lead]} (${names[lead]}, zone ${zones[lead]})"
+step "4. Killing the leader: kill -9 ${pids[lead]} (${names[lead]}, ${zones[lead]})"
 survivors=$(urls_without "$lead")
 died_ms=$(now_ms)
 kill -9 "${pids[lead]}"
@@ -107,7 +106,7 @@ outage_ms=$(($(now_ms) - died_ms))
 pids[lead]=""
 info "The first write after the kill was acknowledged $outage_ms ms later (attempt $attempts)."
 new_lead=$(wait_leader)
-info "${names[new_lead]} in zone ${zones[new_lead]} leads now, without manual action."
+info "${names[new_lead]} in ${zones[new_lead]} leads now, without manual action."
 
 step "5. More writes on two nodes of three"
 put_all $((keys_before + 1)) $((keys_before + keys_after)) "$survivors"
@@ -118,8 +117,8 @@ check_all $((keys_before + keys_after)) "$survivors"
 info "All $((keys_before + keys_after)) acknowledged writes have the right value."
 
 step "7. ${names[lead]} restarts with its old data"
-start_node "$lead"
-wait_ready "$lead"
+restart_node "$lead"
+wait_until "readiness of ${names[lead]}" is_ready "$lead"
 info "It is ready again (pid ${pids[lead]}) and fetches the missing writes."
 
 step "8. Comparing the three replicas: hash of all keys, values and revisions"

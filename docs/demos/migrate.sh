@@ -10,10 +10,9 @@ done
 # shellcheck source=docs/demos/cluster.sh
 . docs/demos/cluster.sh
 
-find_ports 8
-etcd=http://127.0.0.1:${ports[6]}
-etcd_peer=http://127.0.0.1:${ports[7]}
-holdfast=$(urls_without none)
+find_ports 2
+etcd=http://127.0.0.1:${ports[0]}
+etcd_peer=http://127.0.0.1:${ports[1]}
 # Indexes in `pids`.
 readonly server=3 writer=4 watcher=5 holder=6
 
@@ -24,8 +23,7 @@ spawn() { # <index in pids> <command>...
 }
 
 end() { # <index in pids>
-    kill -9 "${pids[$1]}"
-    while kill -0 "${pids[$1]}" 2>/dev/null; do sleep 0.02; done
+    kill_and_wait "${pids[$1]}"
     pids[$1]=""
 }
 
@@ -76,8 +74,8 @@ spawn $writer write
 wait_more_writes
 
 step "2. Three empty nodes copy etcd, and then follow it"
-for i in 0 1 2; do start_node "$i"; done
-for i in 0 1 2; do wait_ready "$i"; done
+start_cluster 0 "$folder"
+holdfast=$(urls_without none)
 show migrate check --from "$etcd"
 show migrate start --from "$etcd"
 

@@ -3,24 +3,15 @@
 # by force, and lists the writes that this has lost. cluster.sh has the variables.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-names=(east-1 east-2 east-3 west-1 west-2 west-3)
 # shellcheck source=docs/demos/cluster.sh
 . docs/demos/cluster.sh
 
-find_ports 12
 declare -rA first=([east]=0 [west]=3)
-urls() { echo "$("$1" "${first[$2]}"),$("$1" $((first[$2] + 1))),$("$1" $((first[$2] + 2)))"; } # <kind> <region>
-control() { "$ctl" --endpoints "$(urls client_url "$1")" "${@:2}"; }                            # <region> <words>...
+urls() { local IFS=,; echo "${client_urls[*]:first[$1]:3}"; } # <region>
+control() { "$ctl" --endpoints "$(urls "$1")" "${@:2}"; }     # <region> <words>...
 show() { info "$1\$ holdfastctl ${*:2}"; control "$@" 2>&1 | indent; }
 
-start_region() {
-    local i
-    mkdir -p "$folder/archive-$1"
-    for i in 0 1 2; do
-        spawn_node $((first[$1] + i)) --join "$(urls peer_url "$1")" --initial-cluster-token "$1" \
-            --archive-url "$folder/archive-$1"
-    done
-}
+start_region() { start_cluster "${first[$1]}" "$folder/$1" --wait-for-init -- --initial-cluster-token "$1"; }
 
 prints() { [[ $(control "${@:2}") = *"$1"* ]]; } # <text> <region> <words>...
 has_value() { prints "$3" "$1" get "$2" --consistency s; } # <region> <key> <value>
@@ -37,7 +28,7 @@ wait_until "base in the archive" prints '"restorable":true' east backup status -
 
 step "Three nodes in the west follow that archive"
 start_region west
-show west init --follow "$folder/archive-east" --timeout "${wait_max_s}s"
+show west init --follow "$folder/east/archive" --timeout "${wait_max_s}s"
 show east put app/plan second
 wait_until "write in the west" has_value west app/plan second
 show west get app/plan --consistency s
@@ -48,25 +39,22 @@ step "A secondary rejects writes"
 if show west put app/plan wrong; then fail "the secondary has accepted a write"; fi
 
 step "Switch to the west: nothing is lost, and the east follows without a copy"
-show east replication switchover --to "$(urls client_url west)"
+show east replication switchover --to "$(urls west)"
 show west put app/plan third
 wait_until "write in the east" has_value east app/plan third
 show_probes
 
 step "Switch back"
-show west replication switchover --to "$(urls client_url east)"
+show west replication switchover --to "$(urls east)"
 
 step "The east cannot reach its archive, acknowledges one more write, and is lost"
-mv "$folder/archive-east" "$folder/away"
+mv "$folder/east/archive" "$folder/away"
 # An upload that is under way would create the directory again.
-touch "$folder/archive-east"
+touch "$folder/east/archive"
 show east put app/order unlucky
-kill -9 "${pids[@]:0:3}"
-for pid in "${pids[@]:0:3}"; do
-    while kill -0 "$pid" 2>/dev/null; do sleep 0.02; done
-done
-rm "$folder/archive-east"
-mv "$folder/away" "$folder/archive-east"
+kill_and_wait "${pids[@]:0:3}"
+rm "$folder/east/archive"
+mv "$folder/away" "$folder/east/archive"
 
 step "Promote the west by force"
 show west replication promote --force --yes

@@ -6,16 +6,8 @@ cd "$(dirname "$0")/../.."
 # shellcheck source=docs/demos/cluster.sh
 . docs/demos/cluster.sh
 
-find_ports 6
-everyone=$(urls_without none)
-control() { "$ctl" --endpoints "$everyone" "$@"; }
+control() { "$ctl" --endpoints "$(urls_without none)" "$@"; }
 show() { info "\$ holdfastctl $*"; control "$@" | indent; }
-
-start_cluster() {
-    local i
-    for i in 0 1 2; do start_node "$i"; done
-    for i in 0 1 2; do wait_ready "$i"; done
-}
 
 is_archived() { "$ctl" --endpoints "$1" backup status -w json | grep -q "\"restorable\":true,$2,"; } # <URL> <revision>
 
@@ -27,9 +19,7 @@ wait_archived() {
 }
 
 step "Three nodes archive to a directory"
-mkdir "$folder/archive"
-serve_flags=(--archive-url "$folder/archive")
-start_cluster
+start_cluster 0 "$folder"
 for key in app/database app/flags app/limits billing/plan; do
     control put "$key" "settings of ${key#*/}" >/dev/null
 done
@@ -59,15 +49,12 @@ show backup drill --report-dir "$folder"
 everything=$(control get "" --prefix)
 
 step "All three machines are lost, with their disks"
-kill -9 "${pids[@]}"
-for pid in "${pids[@]}"; do
-    while kill -0 "$pid" 2>/dev/null; do sleep 0.02; done
-done
+kill_and_wait "${pids[@]}"
 rm -r "$folder"/n[123]
 restore=(restore --from "$folder/archive" --to latest --data-dir "$folder")
 restore+=(--members "n1=$(peer_url 0),n2=$(peer_url 1),n3=$(peer_url 2)")
 info "\$ holdfast ${restore[*]}"
 "$serve" "${restore[@]}" | indent
-start_cluster
+start_cluster 0 "$folder"
 [ "$(control get "" --prefix)" = "$everything" ] || fail "the restored cluster has other keys"
 info "The new cluster has every key"

@@ -104,40 +104,35 @@ class Cluster:
 
     def __init__(self, folder, stack):
         self.folder, self.stack = folder, stack
-        self.urls, self.peers = [free_url() for _ in range(3)], [free_url() for _ in range(3)]
+        dev = [BIN / "holdfast", "dev", "--data-dir=.", "--client-port=0", "--log-level=info", "--json"]
+        line = self.start([*dev, "--", "--max-learners=9"]).stdout.readline()
+        assert line, f"the cluster has not started: {self.log()}"
+        started = json.loads(line)
+        self.urls, self.pids, self.commands = started["endpoints"], started["pids"], started["commands"]
+        self.restarted = {}
         self.env = {"PATH": f"{BIN}:{os.environ['PATH']}", "ETCDCTL_ENDPOINTS": ",".join(self.urls)}
         (folder / "deploy").symlink_to(ROOT / "deploy")
-        (folder / "archive").mkdir()
-        self.members = [self.start(number) for number in range(3)]
         # A new cluster takes writes a moment before its archive starts.
         self.output("until holdfastctl put app/key value && holdfastctl backup now; do sleep 0.5; done")
         time.sleep(2)
         self.written_at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         time.sleep(1)
-        for number, member in enumerate(self.members):
-            assert member.poll() is None, f"a member has ended: {self.log(number).read_text()[-1500:]}"
+        assert all(map(self.is_running, range(3))), f"a member has ended: {self.log()}"
 
-    def log(self, number):
-        return self.folder / f"n{number + 1}.log"
+    def log(self):
+        return (self.folder / "members.log").read_text()[-1500:]
 
-    def start(self, number):
-        flags = {
-            "name": f"n{number + 1}",
-            "zone": "abc"[number],
-            "listen-client-urls": self.urls[number],
-            "advertise-client-urls": self.urls[number],
-            "listen-peer-urls": self.peers[number],
-            "initial-advertise-peer-urls": self.peers[number],
-            "initial-cluster": ",".join(f"n{other + 1}={url}" for other, url in enumerate(self.peers)),
-            "archive-url": self.folder / "archive",
-            "allow-gameday": "true",
-            "max-learners": 9,
-        }
-        args = [BIN / "holdfast", "serve", *(f"--{name}={value}" for name, value in flags.items())]
-        with self.log(number).open("a") as log:
-            member = self.stack.enter_context(subprocess.Popen(args, cwd=self.folder, stderr=log))
-        self.stack.callback(member.kill)
-        return member
+    def start(self, args):
+        with (self.folder / "members.log").open("a") as log:
+            process = subprocess.Popen(args, cwd=self.folder, stdout=subprocess.PIPE, stderr=log)
+        self.stack.enter_context(process)
+        self.stack.callback(process.terminate)
+        return process
+
+    def is_running(self, number):
+        if number in self.restarted:
+            return self.restarted[number].poll() is None
+        return Path(f"/proc/{self.pids[number]}").exists()
 
     def shell(self, command):
         args = ["bash", "-o", "pipefail", "-c", command]
@@ -159,14 +154,16 @@ class Cluster:
 
     def stopped_copy(self):
         copy = Path(tempfile.mkdtemp(dir=self.folder)) / "copy"
-        self.restart(2, lambda: shutil.copytree(self.folder / "n3.holdfast", copy))
+        self.restart(2, lambda: shutil.copytree(self.folder / "n3", copy))
         return copy
 
     def restart(self, number, meanwhile=lambda: None):
-        self.members[number].terminate()
-        self.members[number].wait()
+        os.kill(self.pids[number], signal.SIGTERM)
+        while self.is_running(number):
+            time.sleep(0.02)
         meanwhile()
-        self.members[number] = self.start(number)
+        self.restarted[number] = self.start(self.commands[number])
+        self.pids[number] = self.restarted[number].pid
         self.output(f"holdfastctl --endpoints={self.urls[number]} --command-timeout=60s get app/key")
 
     def realize(self, command):
@@ -175,8 +172,7 @@ class Cluster:
         own = f"--listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer}"
         replacements = {
             r"^target/debug/": "",
-            r"zone zone-": "zone ",
-            r"holdfast dev": lambda: f"holdfast dev --client-port {free_dev_port()}",
+            r"holdfast dev": "holdfast dev --client-port 0",
             r"serve \.\.\.": lambda: f"serve --data-dir {new_directory()} {own} --initial-advertise-peer-urls {peer}",
             r"--listen-client-urls http://0.0.0.0:2379(.*) --listen-peer-urls \S+": own,
             r"\$peers": ",".join(f"n{n}=http://n{n}.example.internal:2380" for n in (1, 2, 3)),
@@ -189,7 +185,7 @@ class Cluster:
             r"verify /var/lib/holdfast/data": lambda: f"verify {self.stopped_copy()}",
             r"(?<=backup.db --data-dir )\S+": lambda: str(self.stopped_copy()),
             r"/var/lib/\S+|/tmp/trial": new_directory,
-            r"<(data |log )?directory[^>]*>": "n1.holdfast",
+            r"<(data |log )?directory[^>]*>": "n1",
             r"<id>": lambda: self.member_id(command),
             r"<name>": "new",
             r"<token>": "",

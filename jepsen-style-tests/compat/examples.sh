@@ -15,7 +15,7 @@ mkdir -p "$packages"
 source docs/demos/cluster.sh
 
 run() { # <command>...
-    timeout 120 "$@" "127.0.0.1:${ports[0]}" 2>&1 | tee "$folder/output" | indent || fail "$*"
+    timeout 120 "$@" "${client_urls[0]#http://}" 2>&1 | tee "$folder/output" | indent || fail "$*"
 }
 
 # Runs an example, which must report that its repeated put was executed once. The error for an invalid priority shows
@@ -23,20 +23,12 @@ run() { # <command>...
 check() { # <command>...
     run "$@"
     grep -q 'executed 1 time' "$folder/output" || fail "the repeated put was not executed exactly once"
-    PRIORITY=p9 timeout 120 "$@" "127.0.0.1:${ports[0]}" >"$folder/output" 2>&1 || true
+    PRIORITY=p9 timeout 120 "$@" "${client_urls[0]#http://}" >"$folder/output" 2>&1 || true
     grep -q 'need p0, p1 or p2' "$folder/output" || fail "the priority did not reach the member"
 }
 
 step "Starting three members"
-find_ports 6
-for i in 0 1 2; do start_node "$i"; done
-for i in 0 1 2; do wait_ready "$i"; done
-# A new cluster accepts idempotency keys a moment after its start.
-until=$((SECONDS + wait_max_s))
-until "$ctl" --endpoints "$(client_url 0)" --idempotency-key ready put ready yes >"$folder/output" 2>&1; do
-    [ "$SECONDS" -lt "$until" ] || fail "no idempotency keys after $wait_max_s s: $(cat "$folder/output")"
-    sleep 0.2
-done
+start_cluster 0 "$folder"
 
 tasks=(service_registration fenced_lock watch_prefix)
 

@@ -9,14 +9,12 @@ cd "$(dirname "$0")/../.."
 
 # shellcheck source=docs/demos/cluster.sh
 source docs/demos/cluster.sh
-serve_flags=(--allow-gameday)
-find_ports 10
-for i in 0 1 2; do start_node "$i"; done
-for i in 0 1 2; do wait_ready "$i"; done
+start_cluster 0 "$folder" -- --archive-url=
+find_ports 4
 HOLDFASTCTL_ENDPOINTS=$(urls_without none)
 export HOLDFASTCTL_ENDPOINTS
 "$ctl" upgrade finish >/dev/null
-for port in "${ports[@]:6}"; do
+for port in "${ports[@]}"; do
     "$ctl" probe --interval 1ms --listen "127.0.0.1:$port" 2>>"$folder/probes" &
     pids+=($!)
     disown
@@ -33,7 +31,7 @@ upgrade() {
             [ -e "$file-${names[i]}" ] || continue
             kill "${pids[i]}"
             while kill -0 "${pids[i]}" 2>/dev/null; do sleep 0.02; done
-            start_node "$i"
+            restart_node "$i"
             rm "$file-${names[i]}"
         done
         sleep 0.05
@@ -52,6 +50,6 @@ for kind in gameday upgrade; do
     grep -v '^before' "$folder/$kind" | grep -o 'longest gap .*' | sed 's/longest gap //; s/ms$//' | sort -n |
         awk -v kind="$kind" '{ ms[NR] = $1 } END { print kind ": " NR " phases; longest gap: median " ms[int((NR + 1) / 2)] " ms, worst " ms[NR] " ms" }'
 done
-for port in "${ports[@]:6}"; do curl --silent --noproxy '*' "http://127.0.0.1:$port/metrics"; done |
+for port in "${ports[@]}"; do curl --silent --noproxy '*' "http://127.0.0.1:$port/metrics"; done |
     awk '/^holdfast_probe_checks_total/ { n[$1 ~ /failed/] += $2 } END { print "probes: " n[0] " checks passed, " n[1] " failed" }'
 if grep FAILED "$folder/probes"; then fail "a probe has failed"; fi

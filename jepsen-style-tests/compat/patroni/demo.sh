@@ -6,19 +6,13 @@
 #   BIN=target/debug   folder with `holdfast` and `holdfastctl` (default: target/debug)
 #   KEEP=1             keep the data folder and the logs
 set -euo pipefail
-# Variables for other clusters must not apply here (README.md sets ETCDCTL_ENDPOINTS).
-unset "${!ETCD@}" "${!HOLDFAST@}"
 here=$(cd "$(dirname "$0")" && pwd)
 cd "$here/../../.."
 # shellcheck source=.ci/skips.sh
 . .ci/skips.sh
 
-bin=$(realpath "${BIN:-target/debug}")
-# Timeout for each step, in seconds.
-readonly wait_max_s=90
 readonly pg_names=(alpha beta)
 
-[ -x "$bin/holdfast" ] || { echo "$bin/holdfast is missing: cargo build --workspace --bins, or set BIN." >&2; exit 1; }
 [ "$(id -u)" = 0 ] ||
     skip_rest "PostgreSQL must not run as root, and this script starts it as the user postgres: run it as root"
 id postgres >/dev/null 2>&1 || skip_rest "there is no user postgres: apt-get install postgresql"
@@ -35,9 +29,10 @@ for candidate in "$(command -v python3)" /usr/bin/python3; do
 done
 [ -n "$python" ] || skip_rest "there is no Python that the user postgres may run"
 
-folder=$(mktemp -d "${TMPDIR:-/tmp}/holdfast-patroni.XXXXXX")
+wait_max_s=90
+# shellcheck source=docs/demos/cluster.sh
+. docs/demos/cluster.sh
 chmod 755 "$folder"
-holdfast_pids=("" "" "")
 patroni_pids=("" "")
 writer_pid=""
 
@@ -60,67 +55,17 @@ kill_host() { # <number>
     patroni_pids[$1]=""
 }
 
-clean_up() {
-    local status=$? pid
+end_others() {
     touch "$folder/stop"
     [ -z "$writer_pid" ] || kill -9 "$writer_pid" 2>/dev/null || true
     kill_host 0
     kill_host 1
-    for pid in "${holdfast_pids[@]}"; do
-        [ -z "$pid" ] || kill -9 "$pid" 2>/dev/null || true
-    done
-    wait 2>/dev/null || true
     sleep 0.5
-    if [ -n "${KEEP:-}" ] || [ "$status" != 0 ]; then
-        echo "Data and logs are in $folder"
-    else
-        rm -rf "$folder"
-    fi
-    exit "$status"
-}
-trap clean_up EXIT
-trap 'exit 130' INT TERM
-
-step() { printf '\n== %s\n' "$*"; }
-info() { printf '   %s\n' "$*"; }
-fail() {
-    printf '\nFAILED: %s\n' "$*" >&2
-    tail -n 5 "$folder"/*.log >&2
-    exit 1
 }
 
-# until_true <description> <command>...
-until_true() {
-    local what=$1 end=$((SECONDS + wait_max_s))
-    shift
-    until "$@" >/dev/null 2>&1; do
-        [ "$SECONDS" -lt "$end" ] || fail "after $wait_max_s s there is still no $what"
-        sleep 0.2
-    done
-}
-
-ports=()
-port=$((20000 + RANDOM % 10000))
-while [ "${#ports[@]}" -lt 10 ]; do
-    port=$((port + 1))
-    (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null || ports+=("$port")
-done
-client_port() { echo "${ports[$1]}"; }
-peer_port() { echo "${ports[$1 + 3]}"; }
-rest_port() { echo "${ports[$1 + 6]}"; }
-pg_port() { echo "${ports[$1 + 8]}"; }
-
-start_holdfast() { # <number>
-    local cluster
-    cluster="n0=http://127.0.0.1:$(peer_port 0),n1=http://127.0.0.1:$(peer_port 1),n2=http://127.0.0.1:$(peer_port 2)"
-    "$bin/holdfast" serve --name "n$1" --zone "z$1" --data-dir "$folder/n$1" \
-        --listen-client-urls "http://127.0.0.1:$(client_port "$1")" \
-        --advertise-client-urls "http://127.0.0.1:$(client_port "$1")" \
-        --listen-peer-urls "http://127.0.0.1:$(peer_port "$1")" \
-        --initial-advertise-peer-urls "http://127.0.0.1:$(peer_port "$1")" \
-        --initial-cluster "$cluster" --initial-cluster-token patroni >>"$folder/n$1.log" 2>&1 &
-    holdfast_pids[$1]=$!
-}
+find_ports 4
+rest_port() { echo "${ports[$1]}"; }
+pg_port() { echo "${ports[$1 + 2]}"; }
 
 configure() { # <number>
     local name=${pg_names[$1]}
@@ -130,7 +75,7 @@ scope: demo
 name: $name
 restapi: { listen: "127.0.0.1:$(rest_port "$1")", connect_address: "127.0.0.1:$(rest_port "$1")" }
 etcd3:
-  hosts: ["127.0.0.1:$(client_port 0)", "127.0.0.1:$(client_port 1)", "127.0.0.1:$(client_port 2)"]
+  hosts: ["${client_urls[0]#http://}", "${client_urls[1]#http://}", "${client_urls[2]#http://}"]
 bootstrap:
   dcs:
     ttl: 20
@@ -171,12 +116,10 @@ primary() { if is_primary 0; then echo 0; elif is_primary 1; then echo 1; fi; }
 holdfast_leader() {
     local i
     for i in 0 1 2; do
-        [ -z "${holdfast_pids[$i]}" ] || [ "$("$venv/bin/python" "$here/query.py" \
-            "http://127.0.0.1:$(client_port "$i")/v3/maintenance/status" leads)" != yes ] || { echo "$i"; return; }
+        [ -z "${pids[$i]}" ] || [ "$("$venv/bin/python" "$here/query.py" \
+            "$(client_url "$i")/v3/maintenance/status" leads)" != yes ] || { echo "$i"; return; }
     done
 }
-
-leads() { [ -n "$(holdfast_leader)" ]; }
 
 step "Patroni, from PyPI"
 venv=${PATRONI_VENV:-$folder/venv}
@@ -189,14 +132,13 @@ fi
 info "$("$venv/bin/patroni" --version), $("$pg_bin/postgres" --version), $("$bin/holdfast" --version | grep -im1 holdfast || true)"
 
 step "Three Holdfast nodes; then two PostgreSQL hosts"
-for i in 0 1 2; do start_holdfast "$i"; done
-until_true "Holdfast leader" leads
+start_cluster 0 "$folder/holdfast"
 configure 0
 configure 1
 start_host 0
-until_true "primary" is_primary 0
+wait_until "primary" is_primary 0
 start_host 1
-until_true "synchronous replica" is_sync 1
+wait_until "synchronous replica" is_sync 1
 info "${pg_names[0]} is the primary, ${pg_names[1]} its synchronous replica"
 
 step "A writer that writes to both, and notes what each takes"
@@ -210,32 +152,31 @@ sleep 3
 step "Switchover"
 "$venv/bin/patronictl" -c "$folder/alpha/patroni.yml" switchover demo --leader alpha --candidate beta --force >"$folder/switchover.log" 2>&1 ||
     fail "patronictl rejected the switchover: $(tail -3 "$folder/switchover.log")"
-until_true "primary on beta" is_primary 1
-until_true "synchronous replica on alpha" is_sync 0
+wait_until "primary on beta" is_primary 1
+wait_until "synchronous replica on alpha" is_sync 0
 info "beta is the primary"
 sleep 3
 
 step "The primary's host dies"
 begun=$SECONDS
 kill_host 1
-until_true "primary on alpha" is_primary 0
+wait_until "primary on alpha" is_primary 0
 info "alpha is the primary after $((SECONDS - begun)) s"
 start_host 1
-until_true "synchronous replica on beta" is_sync 1
+wait_until "synchronous replica on beta" is_sync 1
 info "beta is back as its replica"
 sleep 3
 
 step "The primary's host and the Holdfast leader die at once"
 leader=$(holdfast_leader)
 begun=$SECONDS
-kill -9 "${holdfast_pids[$leader]}"
-disown "${holdfast_pids[$leader]}" 2>/dev/null || true
+kill -9 "${pids[$leader]}"
 kill_host 0
-until_true "primary on beta" is_primary 1
-info "n$leader led; beta is the primary after $((SECONDS - begun)) s"
-start_holdfast "$leader"
+wait_until "primary on beta" is_primary 1
+info "${names[leader]} led; beta is the primary after $((SECONDS - begun)) s"
+restart_node "$leader"
 start_host 0
-until_true "synchronous replica on alpha" is_sync 0
+wait_until "synchronous replica on alpha" is_sync 0
 sleep 3
 
 step "What was acknowledged"

@@ -1,11 +1,12 @@
-// Members on free loopback ports, with an archive.
+// A cluster of `holdfast dev`, on free loopback ports.
 
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
+import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
+import { createInterface } from "node:readline";
 import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
 
@@ -21,62 +22,47 @@ export async function freeUrls(count) {
 
 export class Cluster {
     folder = mkdtempSync(join(tmpdir(), "holdfast-console-"));
-    processes = [];
     hasEnded = false;
-
-    /** Of each member, in addition to those of `start`. */
-    flags = {};
     ctlFlags = [];
+    /** By member; `undefined` while it is stopped. */
+    pids = [];
 
     /** A cluster that runs, and has a key. */
     static async start(size = 3) {
-        const cluster = await Cluster.plan(size);
-        cluster.startAll();
+        const cluster = await new Cluster().launch(`--members=${size}`);
         await cluster.ctl("--command-timeout=60s", "put", "ready", "yes");
         return cluster;
     }
 
-    /** A cluster whose URLs and flags can still be changed. */
-    static async plan(size) {
-        const cluster = new Cluster();
-        mkdirSync(cluster.archive);
-        const urls = await freeUrls(2 * size);
-        [cluster.urls, cluster.peerUrls] = [urls.slice(0, size), urls.slice(size)];
-        return cluster;
+    /** Runs `holdfast dev` with these further arguments, and waits for its members. */
+    async launch(...args) {
+        const dev = ["dev", `--data-dir=${this.folder}`, "--client-port=0", "--log-level=info", "--json", ...args];
+        const { stdout } = spawn(join(BIN, "holdfast"), dev, { stdio: ["ignore", "pipe", "ignore"] });
+        for await (const line of createInterface(stdout)) {
+            ({ endpoints: this.urls, pids: this.pids, commands: this.commands } = JSON.parse(line));
+            return this;
+        }
+        throw new Error(`the cluster has not started: holdfast ${dev.join(" ")}`);
     }
 
     get archive() {
         return join(this.folder, "archive");
     }
 
-    startAll() {
-        this.urls.forEach((_, member) => this.start(member));
-    }
-
     dataDir(member) {
         return join(this.folder, `n${member + 1}`);
     }
 
-    start(member) {
-        const flags = {
-            name: `n${member + 1}`,
-            zone: "abc"[member],
-            "data-dir": this.dataDir(member),
-            "listen-client-urls": this.urls[member],
-            "advertise-client-urls": this.urls[member],
-            "listen-peer-urls": this.peerUrls[member],
-            "initial-advertise-peer-urls": this.peerUrls[member],
-            "initial-cluster": this.peerUrls.map((url, other) => `n${other + 1}=${url}`).join(","),
-            "archive-url": this.archive,
-            ...this.flags,
-        };
-        const args = Object.entries(flags).flatMap(([name, value]) => (value ? `--${name}=${value}` : []));
-        this.processes[member] = spawn(join(BIN, "holdfast"), ["serve", ...args], { stdio: "ignore" });
+    start(member, ...flags) {
+        const [program, ...args] = this.commands[member];
+        this.pids[member] = spawn(program, [...args, ...flags], { stdio: "ignore" }).pid;
     }
 
     async stop(member, signal = "SIGKILL") {
-        const process = this.processes[member];
-        if (process.kill(signal)) await once(process, "exit");
+        const isRunning = () => existsSync(`/proc/${this.pids[member]}`);
+        if (isRunning()) process.kill(this.pids[member], signal);
+        while (isRunning()) await setTimeout(10);
+        this.pids[member] = undefined;
     }
 
     ctl(...args) {
@@ -116,7 +102,7 @@ export class Cluster {
 
     async end() {
         this.hasEnded = true;
-        await Promise.all(this.processes.map((_, member) => this.stop(member)));
+        await Promise.all(this.pids.map((_, member) => this.stop(member)));
         rmSync(this.folder, { recursive: true });
     }
 }

@@ -71,7 +71,7 @@ test("lost zone appears without a reload, with the command to run, and fits a ph
     await cluster.stop(2);
     for (const view of [page, phone]) {
         await shows(view, "#verdict", "no further failure");
-        await shows(view, "[data-zone=c].bad", "unreachable");
+        await shows(view, "[data-zone=zone-c].bad", "unreachable");
         await shows(view, "#problems code", "systemctl");
         await shows(view, "#events li:nth-child(-n+4)", /unreachable peer_name=n3.*runbook/);
     }

@@ -10,11 +10,13 @@ import { Cluster, freeUrls } from "./cluster.js";
 
 const ETCD = resolve(process.env.ETCD ?? "../../target/tools/etcd");
 
-async function plan(context) {
-    const cluster = await Cluster.plan(1);
+function newCluster(context) {
+    const cluster = new Cluster();
     context.after(() => cluster.end());
     return cluster;
 }
+
+const launch = (context, ...args) => newCluster(context).launch("--members=1", ...args);
 
 async function showsValue(page, key, value) {
     await search(page, key);
@@ -23,22 +25,16 @@ async function showsValue(page, key, value) {
 }
 
 test("with TLS, the browser needs a client certificate, and then a login", async (context) => {
-    const cluster = await plan(context);
+    const cluster = newCluster(context);
     const issue = (...args) => execFileSync("../../deploy/dev-ca.sh", [cluster.folder, ...args], { stdio: "pipe" });
     const pem = (name) => join(cluster.folder, `${name}.pem`);
     issue("ca");
     issue("member", "n1", "127.0.0.1");
     issue("client", "root");
-    const origin = cluster.urls[0].replace("http", "https");
-    cluster.urls = [origin];
-    cluster.flags = {
-        "cert-file": pem("n1"),
-        "key-file": pem("n1-key"),
-        "trusted-ca-file": pem("ca"),
-        "client-cert-auth": true,
-    };
+    const files = [`--cert-file=${pem("n1")}`, `--key-file=${pem("n1-key")}`, `--trusted-ca-file=${pem("ca")}`];
+    await cluster.launch("--members=1", "--", ...files, "--client-cert-auth=true");
+    const origin = cluster.urls[0];
     cluster.ctlFlags = [`--cacert=${pem("ca")}`, `--cert=${pem("root")}`, `--key=${pem("root-key")}`];
-    cluster.startAll();
     await cluster.ctl("--command-timeout=60s", "put", "key", "over TLS");
 
     const withoutCertificate = { ignoreHTTPSErrors: true };
@@ -59,24 +55,21 @@ test("with TLS, the browser needs a client certificate, and then a login", async
 });
 
 test("without TLS, the console works under the advertised name, and another name is rejected", async (context) => {
-    const cluster = await plan(context);
+    const cluster = await launch(context);
     // Chromium resolves these names to loopback by itself.
     const [advertised, other] = ["n1", "other"].map((name) =>
         cluster.urls[0].replace("127.0.0.1", `${name}.localhost`),
     );
-    cluster.flags = { "advertise-client-urls": advertised };
-    cluster.startAll();
+    await cluster.stop(0);
+    cluster.start(0, `--advertise-client-urls=${advertised}`);
     await cluster.ctl("--command-timeout=60s", "put", "key", "by name");
     await showsValue(await openUrl(context, advertised), "key", "by name");
     await shows(await openUrl(context, other), "body", "--host-whitelist=other.localhost");
 });
 
 test("secondary names its primary and the age of its keys, and the primary lists it", async (context) => {
-    const [east, west] = [await plan(context), await plan(context)];
-    east.flags = { "initial-cluster-token": "east" };
-    west.flags = { "initial-cluster-token": "west", "initial-cluster": undefined, join: west.peerUrls[0] };
-    east.startAll();
-    west.startAll();
+    const east = await launch(context, "--", "--initial-cluster-token=east");
+    const west = await launch(context, "--wait-for-init", "--", "--initial-cluster-token=west");
     await east.ctl("--command-timeout=60s", "put", "key", "from the east");
     await east.ctl("backup", "now");
     await west.ctl("--command-timeout=60s", "init", "--follow", east.archive);
@@ -101,7 +94,7 @@ test("secondary names its primary and the age of its keys, and the primary lists
 });
 
 test("migration shows its phase, and whether writes work", async (context) => {
-    const cluster = await plan(context);
+    const cluster = await launch(context);
     const [source, peer] = await freeUrls(2);
     const flags = {
         "data-dir": join(cluster.folder, "etcd"),
@@ -115,7 +108,6 @@ test("migration shows its phase, and whether writes work", async (context) => {
     const etcd = spawn(ETCD, args, { stdio: "ignore", signal: context.signal, killSignal: "SIGKILL" });
     await once(etcd, "spawn");
     etcd.on("error", () => {});
-    cluster.startAll();
     await cluster.shell(`HOLDFASTCTL_ENDPOINTS=${source} holdfastctl --command-timeout=60s put key 'from etcd'`);
     await cluster.ctl("--command-timeout=60s", "migrate", "start", "--from", source);
 
