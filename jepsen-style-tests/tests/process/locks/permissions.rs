@@ -70,7 +70,7 @@ async fn with_users(cluster: &ProcessCluster) -> Client {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_requires_read_permission_on_its_queue() {
-    let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1).flag("--bcrypt-cost", 4)).await;
     let root = with_users(&cluster).await;
     let denied = |rejected: Status| {
         let code = code_through_recipe(&cluster, Code::PermissionDenied);
@@ -104,7 +104,7 @@ async fn lock_requires_read_permission_on_its_queue() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn election_requires_read_permission_on_its_queue() {
-    let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1).flag("--bcrypt-cost", 4)).await;
     let root = with_users(&cluster).await;
     let (ann, bob) = (User::new(&cluster, "ann").await, User::new(&cluster, "bob").await);
     let code = code_through_recipe(&cluster, Code::PermissionDenied);

@@ -68,13 +68,15 @@ async fn finished_transfer_does_not_hold_the_log_during_the_next_outage() {
     let mut cluster = ProcessCluster::start(&with_short_log()).await;
     let leader = cluster.wait_leader(None).await;
     let follower = (leader + 1) % 3;
-    for _outage in 0..2 {
+    let mut outage = async || {
         leave_behind(&mut cluster, leader, follower).await;
         cluster.restart(follower).await;
         cluster.wait_caught_up(follower).await;
-        // The leader checks its receivers twice a second.
-        tokio::time::sleep(Duration::from_secs(3)).await;
-    }
+    };
+    outage().await;
+    // The leader checks its receivers twice a second.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    outage().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -22,6 +22,23 @@ fn ctl(endpoints: &[String], words: &str) -> CommandOutput {
     tokio::task::block_in_place(|| run(&holdfastctl_bin(), &args, "", LIMIT))
 }
 
+/// Runs the commands side by side, so that their waits for a member overlap. Each must succeed within `limit`.
+fn expect_success_within(limit: Duration, endpoints: &[String], commands: &[&str]) {
+    let expect_success = |words: &str| {
+        let begun = Instant::now();
+        let ran = ctl(endpoints, words);
+        assert_eq!(ran.code, Some(0), "{words}: {}", ran.combined_output());
+        assert!(begun.elapsed() < limit, "{words} took {:?}", begun.elapsed());
+    };
+    tokio::task::block_in_place(|| {
+        std::thread::scope(|scope| {
+            for words in commands {
+                scope.spawn(move || expect_success(words));
+            }
+        });
+    });
+}
+
 /// An election may be in progress. The first line must begin with `begin`.
 async fn expect_topology(endpoints: &[String], code: i32, begin: &str) -> CommandOutput {
     until(WAIT_TIMEOUT, &format!("topology that reports {begin:?}"), || async {
@@ -72,13 +89,9 @@ async fn tools_skip_frozen_member() {
         cluster.wait_leader(Some(frozen)).await;
         let all = cluster.endpoints();
         // The first endpoint is selected at random.
-        for round in 0..6 {
-            for words in ["put k v", "get k", "lease grant 60", "lock l true", "member list", "alarm list"] {
-                let begun = Instant::now();
-                let ran = ctl(&all, words);
-                assert_eq!(ran.code, Some(0), "round {round}, {words}: {}", ran.combined_output());
-                assert!(begun.elapsed() < Duration::from_secs(5), "{words} took {:?}", begun.elapsed());
-            }
+        for _round in 0..6 {
+            let commands = ["put k v", "get k", "lease grant 60", "lock l true", "member list", "alarm list"];
+            expect_success_within(Duration::from_secs(5), &all, &commands);
         }
         let status = ctl(&all, "endpoint status");
         assert_eq!((status.code, status.out().lines().count()), (Some(1), 2), "{}", status.combined_output());
@@ -120,12 +133,7 @@ async fn tools_skip_starting_member() {
     assert!(topology.err().contains(reason), "{}", topology.combined_output());
     let endpoints = [waiting.endpoint(0), working.endpoint(0)];
     // The first endpoint is selected at random.
-    for round in 0..8 {
-        let begun = Instant::now();
-        let ran = ctl(&endpoints, "put k v");
-        assert_eq!(ran.code, Some(0), "round {round}: {}", ran.combined_output());
-        assert!(begun.elapsed() < Duration::from_secs(4), "the put took {:?}", begun.elapsed());
-    }
+    expect_success_within(Duration::from_secs(4), &endpoints, &["put k v"; 8]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -25,9 +25,11 @@ fn keys(folder: &Path, name: &str, generate: &[&str]) -> Option<(PathBuf, PathBu
     made.then_some((private, public))
 }
 
-async fn with(method: &str, options: &str) {
+/// Returns a cluster that signs with `method`, and a valid token.
+async fn check_before_expiry(method: &str, options: &str) -> (ProcessCluster, String) {
     let setting = format!("jwt,sign-method={method},{options},ttl={}s", TTL.as_secs());
-    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).flag("--auth-token", setting)).await;
+    let spec = ProcessClusterSpec::holdfast(3).flag("--auth-token", setting).flag("--bcrypt-cost", 4);
+    let cluster = ProcessCluster::start(&spec).await;
     let root = set_up(&cluster).await;
     let anns = token(&cluster, 0, "ann", ANNS_PASSWORD).await.expect("her password");
     assert_eq!(anns.split('.').count(), 3, "a JSON web token: {anns}");
@@ -43,10 +45,7 @@ async fn with(method: &str, options: &str) {
     }
     let next = token(&cluster, 1, "ann", ANNS_NEXT_PASSWORD).await.expect("her password");
     get(&cluster, 2, "p/a", Some(&next)).await.expect("the newer token is good");
-    tokio::time::sleep(TTL + Duration::from_secs(1)).await;
-    for node in 0..cluster.len() {
-        assert_eq!(error_message(get(&cluster, node, "p/a", Some(&next)).await), "etcdserver: invalid auth token");
-    }
+    (cluster, next)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -54,18 +53,26 @@ async fn jwt_is_valid_on_every_member_until_expiry() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let secret = folder.path().join("secret");
     std::fs::write(&secret, "a secret of all members").expect("a file can be written");
-    let shared = format!("priv-key={}", secret.display());
+    let mut methods = vec![("HS256", format!("priv-key={}", secret.display()))];
     let rsa = keys(folder.path(), "rsa", &["genrsa"]);
     let elliptic = keys(folder.path(), "ec", &["ecparam", "-name", "prime256v1", "-genkey", "-noout"]);
-    let (Some(rsa), Some(elliptic)) = (rsa, elliptic) else {
+    if let (Some(rsa), Some(elliptic)) = (rsa, elliptic) {
+        methods.push(("RS256", format!("pub-key={},priv-key={}", rsa.1.display(), rsa.0.display())));
+        // Only the private key, in SEC 1 format.
+        methods.push(("ES256", format!("priv-key={}", elliptic.0.display())));
+    } else {
         skip("RS256 and ES256, as openssl is not installed");
-        return with("HS256", &shared).await;
-    };
-    let rsa = format!("pub-key={},priv-key={}", rsa.1.display(), rsa.0.display());
-    // Only the private key, in SEC 1 format.
-    let elliptic = format!("priv-key={}", elliptic.0.display());
-    for (method, keys) in [("HS256", shared), ("RS256", rsa), ("ES256", elliptic)] {
-        with(method, &keys).await;
+    }
+    let mut issued = Vec::new();
+    for (method, options) in methods {
+        issued.push((method, check_before_expiry(method, &options).await));
+    }
+    tokio::time::sleep(TTL + Duration::from_secs(1)).await;
+    for (method, (cluster, expired)) in &issued {
+        for node in 0..cluster.len() {
+            let rejection = error_message(get(cluster, node, "p/a", Some(expired)).await);
+            assert_eq!(rejection, "etcdserver: invalid auth token", "{method}");
+        }
     }
 }
 
