@@ -75,10 +75,15 @@ async fn client_locks_survive_leader_loss() {
     session.close().await.expect("closed");
 }
 
-/// A program that takes and releases the same lock again and again in one session.
 #[tokio::test(flavor = "multi_thread")]
-async fn client_locks_again_in_one_session() {
+async fn client_locks_and_elects() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
+    client_locks_again_in_one_session(&cluster).await;
+    client_election_reports_leader_to_observers(&cluster).await;
+}
+
+/// A program that takes and releases the same lock again and again in one session.
+async fn client_locks_again_in_one_session(cluster: &ProcessCluster) {
     let client = cluster.client();
     let session = client.session(LONG_TTL_S).await.expect("a session");
     let mut tokens = Vec::new();
@@ -106,9 +111,7 @@ async fn campaign(client: &Client, value: &str) -> Result<Leadership, Error> {
     client.campaign("chief", value, LONG_TTL_S).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn client_election_reports_leader_to_observers() {
-    let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
+async fn client_election_reports_leader_to_observers(cluster: &ProcessCluster) {
     let client = cluster.client();
     assert_eq!(client.leader("chief").await.expect("the query succeeds"), None);
     let mut leaders = client.observe("chief");

@@ -51,29 +51,34 @@ async fn lock_is_exclusive_and_fifo() {
     queue_of(&client, "jobs", 0).await;
 }
 
+/// Each check has a lock of its own. The first counts all leases, and the last leaves one that expires.
 #[tokio::test(flavor = "multi_thread")]
-async fn lock_errors_match_etcd() {
+async fn lock_calls_are_canceled_repeated_and_rejected() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
-    let (client, stubs) = (cluster.client(), Stubs::of(&cluster, 0).await);
-    let unknown = stubs.acquire("jobs", 77).await.expect_err("there is no such lease");
-    let code = code_through_recipe(&cluster, Code::NotFound);
+    canceled_waiter_leaves_the_queue(&cluster).await;
+    repeated_call_keeps_its_queue_position(&cluster).await;
+    lock_errors_match_etcd(&cluster).await;
+}
+
+async fn lock_errors_match_etcd(cluster: &ProcessCluster) {
+    let (client, stubs) = (cluster.client(), Stubs::of(cluster, 0).await);
+    let unknown = stubs.acquire("errors", 77).await.expect_err("there is no such lease");
+    let code = code_through_recipe(cluster, Code::NotFound);
     assert_eq!((unknown.code(), unknown.message()), (code, "etcdserver: requested lease not found"));
     let nameless = stubs.release(b"").await.expect_err("there is no such key");
-    let code = code_through_recipe(&cluster, Code::InvalidArgument);
+    let code = code_through_recipe(cluster, Code::InvalidArgument);
     assert_eq!((nameless.code(), nameless.message()), (code, "etcdserver: key is not provided"));
 
     // The server creates a lease of a minute, which is not renewed.
-    let held = stubs.acquire("jobs", 0).await.expect("locked").into_inner();
+    let held = stubs.acquire("errors", 0).await.expect("locked").into_inner();
     let key = std::str::from_utf8(&held.key).expect("text").to_owned();
-    let made = i64::from_str_radix(key.strip_prefix("jobs/").expect("in its queue"), 16).expect("a lease");
+    let made = i64::from_str_radix(key.strip_prefix("errors/").expect("in its queue"), 16).expect("a lease");
     let ttl = client.lease_time_to_live(made, holdfast_client::AttachedKeys::List).await.expect("the lease exists");
     assert_eq!((ttl.granted_ttl, ttl.keys.len()), (60, 1));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn canceled_waiter_leaves_the_queue() {
-    let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
-    let (client, stubs) = (cluster.client(), Stubs::of(&cluster, 0).await);
+async fn canceled_waiter_leaves_the_queue(cluster: &ProcessCluster) {
+    let (client, stubs) = (cluster.client(), Stubs::of(cluster, 0).await);
     let mut leases = Vec::new();
     for _ in 0..4 {
         leases.push(lease(&client, LONG_TTL_S).await);
@@ -81,7 +86,7 @@ async fn canceled_waiter_leaves_the_queue() {
     let held = stubs.acquire("jobs", leases[0]).await.expect("locked").into_inner();
 
     // The client disconnects, but its lease stays.
-    let (gone, id) = (Stubs::of(&cluster, 0).await, leases[1]);
+    let (gone, id) = (Stubs::of(cluster, 0).await, leases[1]);
     let waiting = tokio::spawn(async move { gone.acquire("jobs", id).await });
     queue_of(&client, "jobs", 2).await;
     waiting.abort();
@@ -107,42 +112,40 @@ async fn canceled_waiter_leaves_the_queue() {
     request.set_timeout(A_WHILE);
     stubs.lock().lock(request).await.expect_err("the lock is held");
     queue_of(&client, "jobs", 1).await;
-    if is_holdfast(&cluster) {
+    if is_holdfast(cluster) {
         assert_eq!(client.leases().await.expect("leases").leases.len(), before);
     }
 }
 
-/// A call on its own connection, for a lock that is held.
+/// A call on its own connection, for the lock `repeated`, which is held.
 async fn waiting_call(cluster: &ProcessCluster, lease: i64) -> JoinHandle<Result<Response<LockResponse>, Status>> {
     let stubs = Stubs::of(cluster, 0).await;
-    let mut waiting = tokio::spawn(async move { stubs.acquire("jobs", lease).await });
+    let mut waiting = tokio::spawn(async move { stubs.acquire("repeated", lease).await });
     assert!(tokio::time::timeout(A_WHILE, &mut waiting).await.is_err(), "a lock has two holders");
     waiting
 }
 
 /// A client that calls again with the same lease gets the lock, though the end of its first call is noticed later.
-#[tokio::test(flavor = "multi_thread")]
-async fn repeated_call_keeps_its_queue_position() {
-    let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
-    if !is_holdfast(&cluster) {
+async fn repeated_call_keeps_its_queue_position(cluster: &ProcessCluster) {
+    if !is_holdfast(cluster) {
         return;
     }
-    let (client, stubs) = (cluster.client(), Stubs::of(&cluster, 0).await);
+    let (client, stubs) = (cluster.client(), Stubs::of(cluster, 0).await);
     let (first, second) = (lease(&client, LONG_TTL_S).await, lease(&client, LONG_TTL_S).await);
-    let held = stubs.acquire("jobs", first).await.expect("locked").into_inner();
-    let (gone, mut again) = (waiting_call(&cluster, second).await, waiting_call(&cluster, second).await);
+    let held = stubs.acquire("repeated", first).await.expect("locked").into_inner();
+    let (gone, mut again) = (waiting_call(cluster, second).await, waiting_call(cluster, second).await);
     gone.abort();
     assert!(tokio::time::timeout(A_WHILE, &mut again).await.is_err(), "it waits");
     stubs.release(&held.key).await.expect("unlocked");
     let next = again.await.expect("no panic").expect("the lock passes on").into_inner();
-    assert_eq!(next.key, format!("jobs/{second:x}"));
+    assert_eq!(next.key, format!("repeated/{second:x}"));
 
     // If both calls are gone, nothing remains.
-    let (gone, again) = (waiting_call(&cluster, first).await, waiting_call(&cluster, first).await);
-    queue_of(&client, "jobs", 2).await;
+    let (gone, again) = (waiting_call(cluster, first).await, waiting_call(cluster, first).await);
+    queue_of(&client, "repeated", 2).await;
     gone.abort();
     again.abort();
-    queue_of(&client, "jobs", 1).await;
+    queue_of(&client, "repeated", 1).await;
     created(&client, &next.key).await;
 }
 

@@ -27,11 +27,16 @@ fn put_of(key: &str, value: impl Into<Bytes>) -> PutRequest {
     PutRequest { key: key.to_owned().into(), value: value.into(), ..PutRequest::default() }
 }
 
-/// Gzip, metadata of 60 KB, and a message above the server's limit.
 #[tokio::test(flavor = "multi_thread")]
-async fn gzip_long_metadata_and_large_messages_are_treated_as_by_etcd() {
+async fn unusual_requests_are_served_or_rejected() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
-    let plain = KvClient::new(channel(&cluster, 0).await);
+    requests_that_cannot_be_read_do_not_fill_the_log(&cluster).await;
+    gzip_long_metadata_and_large_messages_are_treated_as_by_etcd(&cluster).await;
+}
+
+/// Gzip, metadata of 60 KB, and a message above the server's limit.
+async fn gzip_long_metadata_and_large_messages_are_treated_as_by_etcd(cluster: &ProcessCluster) {
+    let plain = KvClient::new(channel(cluster, 0).await);
     let gzip = plain.clone().send_compressed(CompressionEncoding::Gzip).accept_compressed(CompressionEncoding::Gzip);
     gzip.clone().put(put_of("a", vec![b'x'; 100_000])).await.expect("etcd takes it too");
 
@@ -58,11 +63,9 @@ async fn gzip_long_metadata_and_large_messages_are_treated_as_by_etcd() {
 }
 
 /// Violations of the gRPC protocol must not add lines to the log.
-#[tokio::test(flavor = "multi_thread")]
-async fn requests_that_cannot_be_read_do_not_fill_the_log() {
+async fn requests_that_cannot_be_read_do_not_fill_the_log(cluster: &ProcessCluster) {
     const REQUESTS: usize = 20;
-    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
-    let mut channel = channel(&cluster, 0).await;
+    let mut channel = channel(cluster, 0).await;
     let before = cluster.log_text(0).lines().count();
     // An unknown compression flag, gzip without its header, a truncated message, and invalid protobuf.
     let bodies: [&[u8]; 4] = [b"\x07\0\0\0\0", b"\x01\0\0\0\x01a", b"\0\0\0\0\x09\x01", b"\0\0\0\0\x02\xff\xff"];

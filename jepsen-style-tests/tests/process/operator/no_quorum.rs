@@ -63,24 +63,32 @@ async fn wait_count(cluster: &ProcessCluster, node: NodeIndex, words: &str, numb
     .await;
 }
 
-/// In an idle cluster, where no request fails.
 #[tokio::test(flavor = "multi_thread")]
-async fn quorum_loss_and_silent_peer_are_logged() {
+async fn log_and_tools_report_a_lost_quorum() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    cluster.client().put("k", "v").await.expect("a write");
     let leader = cluster.wait_leader(None).await;
+    let follower_id = cluster.member_id((leader + 1) % 3).await;
+    let paused = quorum_loss_and_silent_peer_are_logged(&mut cluster, leader).await;
+    tools_report_a_lost_quorum(&cluster, leader, follower_id);
+    paused.iter().for_each(|node| cluster.resume(*node));
+}
+
+/// In an idle cluster, where no request fails. Returns the followers, which are still paused.
+async fn quorum_loss_and_silent_peer_are_logged(cluster: &mut ProcessCluster, leader: NodeIndex) -> Vec<NodeIndex> {
     // Members that started late were unreachable.
-    let before = ["peer unreachable", "peer reachable", "leader lost"].map(|words| count(&cluster, leader, words));
+    let before = ["peer unreachable", "peer reachable", "leader lost"].map(|words| count(cluster, leader, words));
     let frozen = (leader + 1) % 3;
     cluster.pause(frozen);
-    wait_count(&cluster, leader, "peer unreachable", before[0] + 1).await;
-    assert_eq!(count(&cluster, leader, "leader lost"), before[2], "one follower is left");
+    wait_count(cluster, leader, "peer unreachable", before[0] + 1).await;
+    assert_eq!(count(cluster, leader, "leader lost"), before[2], "one follower is left");
     cluster.resume(frozen);
-    wait_count(&cluster, leader, "peer reachable", before[1] + 1).await;
-    assert_eq!(count(&cluster, leader, "peer unreachable"), before[0] + 1);
+    wait_count(cluster, leader, "peer reachable", before[1] + 1).await;
+    assert_eq!(count(cluster, leader, "peer unreachable"), before[0] + 1);
 
-    let others = pause_others(&mut cluster, leader);
-    wait_count(&cluster, leader, "leader lost", before[2] + 1).await;
-    others.iter().for_each(|node| cluster.resume(*node));
+    let others = pause_others(cluster, leader);
+    wait_count(cluster, leader, "leader lost", before[2] + 1).await;
+    others
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -111,22 +119,13 @@ fn ctl(cluster: &ProcessCluster, words: &str) -> CommandOutput {
     tokio::task::block_in_place(|| run(&holdfastctl_bin(), &args, "", Duration::from_secs(20)))
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn tools_report_a_lost_quorum() {
-    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
-    cluster.client().put("k", "v").await.expect("a write");
-    let leader = cluster.wait_leader(None).await;
-    let removed = format!("member remove {:x}", cluster.member_id((leader + 1) % 3).await);
-    let others = pause_others(&mut cluster, leader);
-    cluster.wait_for_log(leader, "leader lost").await;
-
-    let read = ctl(&cluster, "get k");
+fn tools_report_a_lost_quorum(cluster: &ProcessCluster, leader: NodeIndex, follower_id: u64) {
+    let read = ctl(cluster, "get k");
     let answered = format!("no leader known to {}", cluster.endpoint(leader));
     for words in [&answered, "--consistency=s", "docs/runbooks/quorum-loss.md"] {
         assert!(read.err().contains(words), "{words:?} is missing: {}", read.combined_output());
     }
-    assert_eq!(ctl(&cluster, "get k --consistency=s --print-value-only").out(), "v\n");
-    let change = ctl(&cluster, &removed);
+    assert_eq!(ctl(cluster, "get k --consistency=s --print-value-only").out(), "v\n");
+    let change = ctl(cluster, &format!("member remove {follower_id:x}"));
     assert!(!change.err().contains("the key"), "{}", change.combined_output());
-    others.iter().for_each(|node| cluster.resume(*node));
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use holdfast_jepsen::testbed::process::ProcessCluster;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -34,10 +35,15 @@ async fn versions_are_kept_to() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn plain_http_on_tls_port_gets_clear_error() {
+async fn connections_without_a_handshake_are_closed() {
     let fixture = TlsFixture::new();
     let mut cluster = fixture.lay_out(1, fixture.tls());
     start(&mut cluster).await;
+    plain_http_on_tls_port_gets_clear_error(&cluster).await;
+    silent_connections_do_not_block_tls_clients(&fixture, &cluster).await;
+}
+
+async fn plain_http_on_tls_port_gets_clear_error(cluster: &ProcessCluster) {
     let mut stream = TcpStream::connect(authority_of(&cluster.endpoint(0))).await.expect("the port is open");
     stream.write_all(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("a request is sent");
     let mut answer = String::new();
@@ -48,17 +54,13 @@ async fn plain_http_on_tls_port_gets_clear_error() {
     cluster.wait_for_log(0, "does not speak TLS").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn silent_connections_do_not_block_tls_clients() {
-    let fixture = TlsFixture::new();
-    let mut cluster = fixture.lay_out(1, fixture.tls());
-    start(&mut cluster).await;
+async fn silent_connections_do_not_block_tls_clients(fixture: &TlsFixture, cluster: &ProcessCluster) {
     let address = authority_of(&cluster.endpoint(0));
     let begun = Instant::now();
     let silent = join_all((0..SILENT).map(|_| TcpStream::connect(&address))).await;
     let mut silent: Vec<TcpStream> = silent.into_iter().map(|stream| stream.expect("accepted")).collect();
     let requested_at = Instant::now();
-    put_as(&cluster, fixture.tls()).await.expect("who speaks is served");
+    put_as(cluster, fixture.tls()).await.expect("who speaks is served");
     assert!(requested_at.elapsed() < AT_ONCE, "it took {:?} beside idle connections", requested_at.elapsed());
     // The first is closed because there are too many, the last because of its timeout.
     let mut last = silent.pop().expect("some");

@@ -239,10 +239,15 @@ async fn wrong_passwords_from_one_address_do_not_lock_root_out_at_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiting_calls_count_with_their_decompressed_size() {
-    const VALUE_BYTES: usize = 1_000_000;
+async fn compression_evades_no_limit() {
     let cluster = ProcessCluster::start(&spec(1)).await;
-    let election = ElectionClient::new(channel(&cluster, 0).await).send_compressed(Gzip);
+    waiting_calls_count_with_their_decompressed_size(&cluster).await;
+    member_request_with_a_million_urls_is_not_decoded(&cluster).await;
+}
+
+async fn waiting_calls_count_with_their_decompressed_size(cluster: &ProcessCluster) {
+    const VALUE_BYTES: usize = 1_000_000;
+    let election = ElectionClient::new(channel(cluster, 0).await).send_compressed(Gzip);
     let campaign = async |_| {
         let lease = cluster.client().lease_grant(600).await.expect("a lease").id;
         let request = CampaignRequest { name: "e".into(), lease, value: vec![0; VALUE_BYTES].into() };
@@ -257,6 +262,12 @@ async fn waiting_calls_count_with_their_decompressed_size() {
         ended = join_all((0..3).map(campaign)) => panic!("{ended:?}"),
         () = counted => {}
     }
+}
+
+async fn member_request_with_a_million_urls_is_not_decoded(cluster: &ProcessCluster) {
+    let request = MemberAddRequest { peer_ur_ls: vec![String::new(); 1_000_000], is_learner: true };
+    let rejected = ClusterClient::new(channel(cluster, 0).await).send_compressed(Gzip).member_add(request).await;
+    assert_eq!(rejected.expect_err("too large").code(), Code::ResourceExhausted);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -310,12 +321,4 @@ fn set_feature_level(data_dir: &std::path::Path, level: FeatureLevel) {
     let (mut batch, (key, row)) = (Batch::default(), feature_level_row(level, ""));
     batch.put(Column::Meta, key, row);
     store.engine().write(batch).and_then(|()| store.engine().flush()).expect("written");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn member_request_with_a_million_urls_is_not_decoded() {
-    let cluster = ProcessCluster::start(&spec(1)).await;
-    let request = MemberAddRequest { peer_ur_ls: vec![String::new(); 1_000_000], is_learner: true };
-    let rejected = ClusterClient::new(channel(&cluster, 0).await).send_compressed(Gzip).member_add(request).await;
-    assert_eq!(rejected.expect_err("too large").code(), Code::ResourceExhausted);
 }
