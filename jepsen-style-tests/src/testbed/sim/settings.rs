@@ -58,7 +58,7 @@ pub(super) fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -
             log_size: options.log_size,
             ..Timing::default()
         },
-        limits: Limits { learners_max: options.roles.len().max(1), scrub: options.scrub, ..limits::limits() },
+        limits: Limits { learners_max: options.roles.len().max(1), scrub: options.scrub.clone(), ..limits::limits() },
         log: options.log.clone(),
         auto_compaction: AutoCompaction::Off,
         learners: LearnerPromotion::Stay,
