@@ -12,9 +12,9 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use holdfast_base::rt;
+use holdfast_base::types::FeatureLevel;
 use holdfast_proto::peer::{HelloRequest, HelloResponse};
-use holdfast_store::state;
-use holdfast_store::storage::{self, EngineError};
+use holdfast_store::{state, storage};
 
 use super::StartError;
 use super::bootstrap::{self, check_feature_level, check_minimum_level};
@@ -42,9 +42,7 @@ pub async fn confirm_with_peers(
     peers: &PeerPool,
     opened: &OpenedData,
 ) -> Result<(), StartError> {
-    let in_state = |source| StartError::State { dir: settings.data_dir.clone(), source };
-    let members = members(opened, peers).map_err(in_state)?;
-    let own_level = storage::feature_level(opened.store.engine().view().as_ref()).map_err(in_state)?;
+    let (members, own_level) = read_state(settings, opened, peers)?;
     set_addresses(settings, &members, peers);
     let urls = other_urls(settings, &members, resolved);
     // A member that stopped during the bootstrap may have no membership entry.
@@ -118,15 +116,21 @@ fn set_addresses(settings: &Settings, members: &MemberList, peers: &PeerPool) {
     initial.members.iter().for_each(|(id, member)| peers.set_address(*id, &member.peer_urls));
 }
 
-/// The members as of the newest entry. Also learns the history id, but only from the state: the last entries of the log
-/// may still be reverted.
-fn members(opened: &OpenedData, peers: &PeerPool) -> Result<MemberList, EngineError> {
+/// The members as of the newest entry, and the feature level of the state. Also learns the history id, but only from
+/// the state: the last entries of the log may still be reverted.
+fn read_state(
+    settings: &Settings,
+    opened: &OpenedData,
+    peers: &PeerPool,
+) -> Result<(MemberList, FeatureLevel), StartError> {
+    let in_state = |source| StartError::State { dir: settings.data_dir.clone(), source };
     let engine = opened.store.engine();
-    let applied = state::membership(engine.view().as_ref())?;
+    let applied = state::membership(engine.view().as_ref()).map_err(in_state)?;
+    let level = storage::feature_level(engine.view().as_ref()).map_err(in_state)?;
     if let Some((_, membership)) = &applied {
         peers.acknowledged().recover_history_id(MemberList::from_wire(membership.clone()).history_id());
     }
-    Ok(MemberList::at_start(&opened.log, applied))
+    Ok((MemberList::at_start(&opened.log, applied), level))
 }
 
 /// Peer URLs of the other members, from the state and from the settings: the addresses may have changed meanwhile.
