@@ -6,8 +6,8 @@
 //! ```
 //!
 //! A reader polls with a get, which costs a twelfth of a listing. A signal proves nothing, and a lost one only delays:
-//! readers also list every [`LISTING_INTERVAL_MAX`]. A cluster with a bucket writes signal 0 at feature level 6, and from
-//! then on relies on the others.
+//! readers also list every [`LISTING_INTERVAL_MAX`]. A cluster with a bucket writes signal 0 at feature level 6, and
+//! from then on relies on the others.
 //!
 //! Overwriting one object would be simpler. But a locked bucket rejects that, and R2 and GCS allow one write a second
 //! for a name. An archive in a directory has no signals: its listings are free, and NFS remembers that a name was
