@@ -6,8 +6,8 @@
 #   SEED=1               `sim`: the first seed; without SEEDS, the only one
 #   TEST=                `test`, `sim`: only tests whose name contains this; SKIP= leaves tests of `sim` out
 #   MUTANT=              `mutants`: only these planted bugs, separated by commas
-#   BENCH=...            `bench`: arguments for the load generator (`make bench BENCH=--help`); BENCH=zones, workloads
-#                        or kubernetes runs only that part; BENCH=large loads 10 million keys
+#   BENCH=...            `bench`: arguments for the load generator (`make bench BENCH=--help`); BENCH=zones or
+#                        workloads runs only that part; BENCH=large loads 10 million keys
 #   N=100000             `differential`: number of requests; SEED and N of a report reproduce a difference
 #   MINUTES=5            `jepsen`: duration; SEED=1234 sets the first seed; JEPSEN='--nemesis kill,one-way' etc.
 #   MINUTES=20           `fuzz`: duration of each target; TARGET=request runs only that one
@@ -215,7 +215,6 @@ bench: deps peers ## benchmark this build, and etcd if installed
 	target/release/bench $(BENCH)
 	$(if $(BENCH),,target/release/bench zones)
 	$(if $(BENCH),,target/release/bench workloads)
-	$(if $(BENCH),,target/release/bench kubernetes)
 
 failover: deps peers ## measure how long writes fail after a leader failure; the plot is target/failover.svg
 	cargo build --release --workspace --bins

@@ -60,7 +60,9 @@ if [ -z "${PGO_PROFILE:-}" ]; then
     build "$work/instrumented" "profile-generate=$out/at-exit" "-Clink-arg=$out/writer.o"
     train small --rounds 1 --no-ceiling --seconds 2 --clients 1,200 --value-bytes 300
     train small --rounds 1 --no-ceiling --seconds 2 --clients 200 --value-bytes 3000 --workload put,get --keys 2000
-    train small kubernetes --rounds 1 --no-maximum --seconds 10 --nodes 2000 --pods 5000
+    train small workloads --rounds 1 --workload first-page,watch --seconds 3
+    # For transactions with a comparison, leases and locks.
+    train small overload --rounds 1 --load writes --factors 1 --keys 1 --seconds 2
     # For compactions and reads of files, because code that never runs is optimized for size.
     train large overhead growth --pairs 2 --seconds 1 --value-bytes 300 --keys 600000
     # Filling that state runs far more code than the requests, which would then count as cold.
