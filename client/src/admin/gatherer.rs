@@ -1,6 +1,6 @@
-//! Asks several members for the topology, for [`Client::topology`] and [`Client::diagnose`].
+//! Queries several members for the topology, for [`Client::topology`] and [`Client::diagnose`].
 //!
-//! All endpoints are queried at once. Their replies lead to further members, and a [`Scope`] says when those are
+//! All endpoints are queried at once. Their replies lead to further members, and a [`Scope`] decides when those are
 //! queried. No URL is queried twice.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! Topology: zones, leadership, replication lag, and whether the cluster survives the loss of a zone. Holdfast only.
 //!
-//! Members that are cut off or outdated see another cluster than the leader, so `gatherer` asks several. The leader's
-//! answer is returned if there is one; else that of a member that sees a working leader.
+//! Members that are cut off or outdated see another cluster than the leader, so `gatherer` queries several. The
+//! leader's answer is returned if there is one; else that of a member that sees a working leader.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
