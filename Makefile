@@ -178,8 +178,9 @@ migrations: test-deps ## move from etcd 3.4 to 3.7 under load and kills, ROUNDS=
 ##@ Compare with etcd
 .PHONY: peers differential clientv3 etcd-suites robustness kubernetes
 
-peers: ## build the newest etcd into target/peers, for comparisons; skipped without Go
+peers: ## build the newest etcd and 3.5 into target/peers, for comparisons; skipped without Go
 	@jepsen-style-tests/compat/peers.sh
+	@jepsen-style-tests/compat/peers.sh 3.5
 
 # In memory, because every put would wait for the disk.
 differential: deps peers ## compare the answers of etcd and Holdfast to N=100000 random requests

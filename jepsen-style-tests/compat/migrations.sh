@@ -17,11 +17,10 @@ dir=$PWD/target/migrations
 go build -C jepsen-style-tests/compat/go/etcd -o "$dir/migrations" ./migrations
 
 declare -A programs=([3.4]=etcd [3.5]=target/peers/3.5/etcd [3.6]=target/peers/3.6/etcd [3.7]=target/peers/etcd)
-declare -A releases=([3.5]=3.5.37 [3.6]=3.6.18)
 read -ra versions <<<"${VERSIONS:-3.4 3.5 3.6 3.7}"
 [ "${TEST:-}" != measure ] || versions=(3.7)
 for version in "${versions[@]}"; do
-    [ "$version" = 3.4 ] || jepsen-style-tests/compat/peers.sh "${releases[$version]:-}"
+    [ "$version" = 3.4 ] || jepsen-style-tests/compat/peers.sh "${version#3.7}"
     [[ $("${programs[$version]}" --version) == "etcd Version: $version."* ]] ||
         { echo "${programs[$version]} is not etcd $version: leave it out of VERSIONS" >&2; exit 1; }
 done

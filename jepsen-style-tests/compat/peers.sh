@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Builds the newest etcd, etcdctl and etcdutl into target/peers, or with an argument such as 3.5.37 that release into
-# target/peers/3.5. Without Go it prints the reason and succeeds: the comparisons then use an etcd that is installed.
+# Builds the newest etcd, etcdctl and etcdutl into target/peers, or with the argument 3.5 or 3.6 that version into
+# a folder there. Without Go it prints the reason and succeeds: the comparisons then use an etcd that is installed.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
-release=${1:-}
+declare -A releases=([3.5]=3.5.37 [3.6]=3.6.18)
+release=${1:+${releases[$1]}}
 peers=$(realpath -m "$here/../../target/peers/${release%.*}")
 mkdir -p "$peers"
 

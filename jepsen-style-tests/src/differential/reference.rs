@@ -19,8 +19,7 @@ pub fn reference() -> Result<PathBuf, String> {
     let etcds = etcds();
     let versions: Vec<&str> = etcds.iter().map(|(version, _)| version.as_str()).collect();
     let found = if versions.is_empty() { "none".to_owned() } else { versions.join(", ") };
-    let not_found =
-        format!("etcd 3.5 not found (found: {found}); run `make peers`, or set HOLDFAST_DIFF_ETCD");
+    let not_found = format!("etcd 3.5 not found (found: {found}); run `make peers`, or set HOLDFAST_DIFF_ETCD");
     etcds.into_iter().find(|(version, _)| version.starts_with(RELEASE)).map(|(_, program)| program).ok_or(not_found)
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 
 use holdfast_jepsen::testbed::process::{
-    ProcessCluster, ProcessClusterSpec, Program, command, find_or_skip, holdfastctl_bin, send_signal, skip,
+    ProcessCluster, ProcessClusterSpec, Program, command, find_or_skip, holdfastctl_bin, named_by, send_signal, skip,
 };
 
 use super::stubs::queue_of;
@@ -31,7 +31,7 @@ impl Tool {
 fn tools(cluster: &ProcessCluster) -> Vec<Tool> {
     let endpoint = cluster.endpoint(0);
     let mut tools = vec![Tool { program: holdfastctl_bin(), endpoint: endpoint.clone() }];
-    if let Some(program) = find_or_skip(Program::Etcdctl) {
+    if let Some(program) = named_by("HOLDFAST_ETCDCTL").or_else(|| find_or_skip(Program::Etcdctl)) {
         let version = command(&program).arg("version").env("ETCDCTL_API", "3").output().expect("runs");
         if String::from_utf8_lossy(&version.stdout).contains("version: 3.4") {
             skip(format!("{} ends with other codes than etcdctl has since 3.5", program.display()));

@@ -16,7 +16,7 @@ async fn security_checks_name_each_finding_and_its_members() {
     cluster.add_flag(0, "--allow-gameday");
     cluster.add_flag(0, &format!("--archive-options-file={}/missing", store.folder.path().display()));
     (0..3).for_each(|node| cluster.spawn(node));
-    cluster.wait_leader(None).await;
+    cluster.wait_formed().await;
     std::fs::set_permissions(cluster.data_dir(1), std::fs::Permissions::from_mode(0o750)).unwrap();
     let checked = ctl(&cluster, "status --security");
     let findings = ["FAILED  authentication", "FAILED  peer-port", "FAILED  archive", "FAILED  audit-log"];
