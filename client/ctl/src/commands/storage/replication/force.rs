@@ -173,7 +173,9 @@ mod tests {
     #[test]
     fn switchover_is_advised_only_while_the_archive_advances_and_no_write_is_to_be_dropped() {
         let status = ReplicationStatus { role: Role::Secondary.into(), ..ReplicationStatus::default() };
-        for (age_ms, at_unix_ms, is_advised) in [(8000, 0, true), (60_000, 0, false), (8000, 1, false)] {
+        // An idle primary's last record may be a minute old.
+        let cases = [(8000, 0, true), (60_000, 0, true), (90_000, 0, false), (8000, 1, false)];
+        for (age_ms, at_unix_ms, is_advised) in cases {
             let fork = Some(Fork { unix_ms: 100_000, complete_unix_ms: 100_000 - age_ms, ..Fork::default() });
             let text = consequences(&status, &ReplicationStatus { fork, ..status.clone() }, at_unix_ms).join("\n");
             assert_eq!(text.contains("replication switchover"), is_advised, "{text}");
