@@ -144,6 +144,10 @@ fn check_attachment(view: &dyn View, key: &[u8], meta: &KeyMeta) -> Result<(), R
     if view.get(Column::LeaseKey, &lease::attachment(lease, key))?.is_some() || lease::granted(view, lease)?.is_none() {
         return Ok(());
     }
+    // A secondary imports a base's keys first, and their attachments later.
+    if state::replication(view)?.seeding().is_some() {
+        return Ok(());
+    }
     let detail = format!("missing row: column {}, key {}", Column::LeaseKey.name(), key.escape_ascii());
     Err(EngineError::Corrupt { detail }.into())
 }
@@ -151,13 +155,15 @@ fn check_attachment(view: &dyn View, key: &[u8], meta: &KeyMeta) -> Result<(), R
 #[cfg(test)]
 mod tests {
     use holdfast_base::types::LeaseId;
+    use holdfast_proto::log::{Following, Replication};
     use holdfast_store::mvcc::{EventRevision, Overlay};
     use holdfast_store::storage::MetaRows;
+    use prost::Message as _;
 
     use super::*;
 
     #[test]
-    fn missing_attachment_is_damage_only_if_the_lease_exists() {
+    fn missing_attachment_is_damage_only_if_the_lease_exists_and_no_import_runs() {
         let mod_rev = EventRevision { main: Revision(2), sub: 0 };
         let meta = KeyMeta { mod_rev, create_revision: Revision(2), version: 1, lease: Some(LeaseId(7)) };
         let empty = MetaRows::default();
@@ -166,5 +172,10 @@ mod tests {
         let (key, row) = lease::lease_row(LeaseId(7), 60);
         state.put(Column::Lease, key, row);
         assert!(check_attachment(&state, b"key", &meta).unwrap_err().is_corruption());
+
+        let following = Following { seeding: Some(Default::default()), ..Following::default() };
+        let importing = Replication { following: Some(following), ..Replication::default() };
+        state.put(Column::Meta, b"replication".as_slice(), importing.encode_to_vec());
+        check_attachment(&state, b"key", &meta).unwrap();
     }
 }

@@ -6,6 +6,7 @@
 //!   Versions             page by page from all members; those that can read a range must agree on it
 //!   History              each listed event from the first member where it verifies, this one first
 //!   Current, LeaseKey    derived from the newest version of each key
+//!   LeaseKey             copied during a secondary's import of a base, when it does not follow from the keys
 //! ```
 //!
 //! With one bad block on each member, no peer can send a snapshot, although every row still exists twice. Members
@@ -116,7 +117,8 @@ fn copy_metadata(view: &dyn View, target: &dyn Engine) -> Result<(u64, RevisionB
     lease::leases(view)?;
     AuthState::load(view).map_err(io::Error::other)?;
     let (mut batch, mut written) = (Batch::default(), Ok(()));
-    for column in [Column::Meta, Column::Lease, Column::Auth, Column::Times, Column::Idempotency] {
+    let columns = [Column::Meta, Column::Lease, Column::Auth, Column::Times, Column::Idempotency];
+    for column in columns.into_iter().chain(is_importing(view)?.then_some(Column::LeaseKey)) {
         view.scan(column, Scan { from: b"", to: None, backwards: false }, &mut |key, value| {
             batch.put(column, key.to_vec(), value.to_vec());
             if written.is_ok() && batch.ops().len() >= BATCH_ROWS_MAX {
@@ -132,11 +134,17 @@ fn copy_metadata(view: &dyn View, target: &dyn Engine) -> Result<(u64, RevisionB
     Ok((state::applied(view)?.unwrap_or_default().index, bounds))
 }
 
+fn is_importing(view: &dyn View) -> Result<bool, EngineError> {
+    Ok(state::replication(view)?.seeding().is_some())
+}
+
 fn write_current(target: &dyn Engine, newest: &[Version]) -> Result<(), EngineError> {
     let (view, mut batch) = (target.view(), Batch::default());
+    let has_attachments = is_importing(&*view)?;
     for version in newest {
         // A snapshot of etcd can have keys whose lease is gone.
         if let Some(id) = version.restore_current(&mut batch).and_then(|meta| meta.lease)
+            && !has_attachments
             && lease::granted(&*view, id)?.is_some()
         {
             batch.put(Column::LeaseKey, lease::attachment(id, &version.key), Bytes::new());
@@ -258,5 +266,30 @@ impl Merge<'_> {
                 self.unreachable.lock().insert(member, rt::now() + backoff);
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_base::types::LeaseId;
+    use holdfast_proto::log::{Following, Replication};
+    use holdfast_store::storage::empty_engine;
+    use prost::Message as _;
+
+    use super::*;
+
+    #[test]
+    fn attachments_are_copied_only_during_an_import() {
+        for seeding in [None, Some(Default::default())] {
+            let (own, target, attachment) = (empty_engine(), empty_engine(), lease::attachment(LeaseId(7), b"key"));
+            let is_copied = seeding.is_some();
+            let following = Some(Following { seeding, ..Following::default() });
+            let mut batch = Batch::default();
+            batch.put(Column::Meta, "replication", Replication { following, ..Replication::default() }.encode_to_vec());
+            batch.put(Column::LeaseKey, attachment.clone(), Bytes::new());
+            own.write(batch).unwrap();
+            copy_metadata(&*own.view(), &*target).unwrap();
+            assert_eq!(target.view().get(Column::LeaseKey, &attachment).unwrap().is_some(), is_copied);
+        }
     }
 }
