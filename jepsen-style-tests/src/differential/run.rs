@@ -17,7 +17,7 @@ use super::watching::{DiffStream, WatchStep, WatcherMessage};
 use super::{DiffOutcome, DiffReport, Difference};
 use crate::testbed::process::ProcessClusterSpec;
 
-/// Watches all keys from the first revision on.
+/// Watches all keys.
 const FULL_WATCH_STREAM: usize = usize::MAX;
 /// For a single response.
 const ONE_SHOT_STREAM: usize = usize::MAX - 1;
@@ -69,6 +69,8 @@ struct Round {
     generator: Generator,
     /// Newest one from the reference.
     revision: i64,
+    /// The first revision of the watch of all keys. `None` if that was rejected.
+    full_watch_from: Option<i64>,
     past_watcher: Option<Instant>,
     /// Start revisions of active watchers, by stream and id.
     active_watchers: BTreeMap<(usize, i64), i64>,
@@ -88,6 +90,7 @@ impl Round {
             holdfast,
             generator: if is_with_auth { Generator::with_auth(seed) } else { Generator::new(seed) },
             revision: 1,
+            full_watch_from: None,
             past_watcher: None,
             active_watchers: BTreeMap::new(),
         }
@@ -150,8 +153,9 @@ impl Round {
         match &planned.step {
             DiffStep::Request(request) => {
                 let mut found = Vec::new();
-                // The compaction would remove events that a slow watcher has not received yet.
-                if matches!(request, Request::Compact(_)) {
+                // A compaction would remove events that a slow watcher has not received yet, and authentication may
+                // end the watcher.
+                if matches!(request, Request::Compact(_) | Request::AuthEnable(_)) {
                     found.extend(self.wait_equal_events(planned).await);
                 }
                 let who = &planned.who;
@@ -174,17 +178,12 @@ impl Round {
 
     async fn watch(&mut self, step: &Planned, watch: &WatchStep) -> Vec<Difference> {
         match watch {
-            WatchStep::OpenFullWatch => self.peek(step, FULL_WATCH_STREAM, &everything()).await,
+            WatchStep::OpenFullWatch => self.open_full_watch(step).await,
             WatchStep::Open { stream } => {
                 self.open(*stream, &step.who);
                 Vec::new()
             }
-            WatchStep::OneShot { request } => {
-                let found = self.peek(step, ONE_SHOT_STREAM, request).await;
-                self.etcd.streams.remove(&ONE_SHOT_STREAM);
-                self.holdfast.streams.remove(&ONE_SHOT_STREAM);
-                found
-            }
+            WatchStep::OneShot { request } => self.peek(step, request).await,
             WatchStep::Create { stream, request } => self.create(step, *stream, request).await,
             WatchStep::Cancel { stream, watch_id } => {
                 let mut found = self.wait_equal_events(step).await;
@@ -222,9 +221,20 @@ impl Round {
         }
     }
 
-    async fn peek(&mut self, step: &Planned, stream: usize, request: &WatchCreateRequest) -> Vec<Difference> {
-        self.open(stream, &step.who);
-        let (etcd, holdfast) = self.request_on_stream(stream, RequestUnion::CreateRequest(request.clone())).await;
+    async fn open_full_watch(&mut self, step: &Planned) -> Vec<Difference> {
+        self.open(FULL_WATCH_STREAM, &step.who);
+        let request = RequestUnion::CreateRequest(everything_from(self.revision + 1));
+        let (etcd, holdfast) = self.request_on_stream(FULL_WATCH_STREAM, request).await;
+        self.full_watch_from = etcd.as_ref().is_some_and(|reply| !reply.canceled).then_some(self.revision + 1);
+        differing_replies(step, etcd, holdfast).into_iter().collect()
+    }
+
+    async fn peek(&mut self, step: &Planned, request: &WatchCreateRequest) -> Vec<Difference> {
+        self.open(ONE_SHOT_STREAM, &step.who);
+        let request = RequestUnion::CreateRequest(request.clone());
+        let (etcd, holdfast) = self.request_on_stream(ONE_SHOT_STREAM, request).await;
+        self.etcd.streams.remove(&ONE_SHOT_STREAM);
+        self.holdfast.streams.remove(&ONE_SHOT_STREAM);
         differing_replies(step, etcd, holdfast).into_iter().collect()
     }
 
@@ -307,7 +317,7 @@ impl Round {
         [&self.etcd, &self.holdfast]
             .iter()
             .all(|side| newest_event_revision(&side.streams[&FULL_WATCH_STREAM]) >= self.revision)
-            || self.revision == 1
+            || self.full_watch_from.is_none_or(|first| self.revision < first)
     }
 
     fn are_streams_equal(&self) -> bool {
@@ -368,11 +378,11 @@ fn newest_event_revision(stream: &DiffStream) -> i64 {
     newest.unwrap_or(1)
 }
 
-fn everything() -> WatchCreateRequest {
+fn everything_from(start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest {
         key: b"\0".as_slice().into(),
         range_end: b"\0".as_slice().into(),
-        start_revision: 1,
+        start_revision,
         prev_kv: true,
         ..WatchCreateRequest::default()
     }

@@ -24,7 +24,7 @@ const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 #[derive(Clone, Debug)]
 pub enum WatchStep {
-    /// First of all: watches all keys during the whole round.
+    /// Watches all keys from the next revision on, in place of the earlier watch of this kind.
     OpenFullWatch,
     Open {
         stream: usize,

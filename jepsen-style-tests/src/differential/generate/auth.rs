@@ -61,12 +61,11 @@ impl Generator {
             }
         }
         requests.push(Request::AuthEnable(pb::AuthEnableRequest {}));
-        requests.extend([ROOT, "ann", "bob"].map(|user| authenticate(user, PASSWORDS[0])));
+        requests.extend(["ann", "bob"].map(|user| authenticate(user, PASSWORDS[0])));
         let requests = requests
             .into_iter()
             .map(|request| Planned { who: CallerIdentity::Anonymous, step: DiffStep::Request(request) });
-        let witness = generator.next.split_off(0);
-        generator.next.extend(requests.chain(witness));
+        generator.next.extend(requests);
         generator
     }
 
@@ -242,6 +241,9 @@ impl Generator {
             (Request::AuthEnable(_), Reply::AuthEnable(_)) => {
                 plan.is_enabled = true;
                 self.next.push_back(log_in(authenticate(ROOT, plan.roots_password)));
+                // Holdfast cancels the earlier one if it has no user, or if root was deleted meanwhile.
+                let step = DiffStep::Watch(WatchStep::OpenFullWatch);
+                self.next.push_back(Planned { who: CallerIdentity::User(ROOT), step });
             }
             (Request::AuthDisable(_), Reply::AuthDisable(_)) => plan.is_enabled = false,
             (Request::UserAdd(request), _) if request.name == ROOT => plan.roots_password = known(&request.password),
