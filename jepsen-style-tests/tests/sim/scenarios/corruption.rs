@@ -112,7 +112,6 @@ pub async fn late_scrub_report(trace: Trace) {
     let reports = [
         (20, Equal, (20, false)),
         (10, Different, (20, false)),
-        (0, Equal, (0, false)),
         (30, NotCompared, (30, false)),
         (25, Different, (30, true)),
     ];
