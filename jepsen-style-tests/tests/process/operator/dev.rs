@@ -84,11 +84,15 @@ impl JsonDev {
     }
 
     fn ctl(&self, member: usize, line: &str) -> String {
+        self.ctl_with_code(member, line, 0)
+    }
+
+    fn ctl_with_code(&self, member: usize, line: &str, code: i32) -> String {
         let endpoint = self.line["endpoints"][member].as_str().unwrap();
         let line = format!("--endpoints={endpoint} --dial-timeout=20s --command-timeout=20s {line}");
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let ran = run(&holdfastctl_bin(), &words, "", WAIT_TIMEOUT);
-        assert_eq!(ran.code, Some(0), "{line}: {}", ran.combined_output());
+        assert_eq!(ran.code, Some(code), "{line}: {}", ran.combined_output());
         ran.out().trim().to_owned()
     }
 
@@ -158,7 +162,8 @@ async fn dev_member_waits_for_init_and_takes_further_flags() {
 
     let dev = JsonDev::start(folder.path(), &flags).await;
     dev.ctl(0, "init --timeout 25s");
-    assert!(dev.ctl(0, "topology -w json").contains("attic"));
+    // One member is at risk.
+    assert!(dev.ctl_with_code(0, "topology -w json", 10).contains("attic"));
     dev.end("INT").await;
 }
 

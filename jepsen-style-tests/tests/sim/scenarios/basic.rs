@@ -56,15 +56,17 @@ pub(super) async fn put_many(cluster: &SimCluster, numbers: std::ops::Range<usiz
 
 /// Linearizable. `None` if the node did not respond in time.
 pub(super) async fn read(cluster: &SimCluster, index: NodeIndex, key: Bytes) -> Option<Option<Bytes>> {
+    try_read(cluster, index, key).await.ok()
+}
+
+async fn try_read(cluster: &SimCluster, index: NodeIndex, key: Bytes) -> Result<Option<Bytes>, String> {
     let read = cluster.client().spawn(async move {
         let mut client = SimCluster::kv(index);
         let request = RangeRequest { key, ..RangeRequest::default() };
         rt::timeout(Duration::from_secs(2), client.range(request)).await
     });
-    match read.await {
-        Ok(Ok(Ok(response))) => Some(response.into_inner().kvs.into_iter().next().map(|kv| kv.value)),
-        _ => None,
-    }
+    let response = read.await.expect("the client runs").map_err(|_| "timeout")?.map_err(|status| status.to_string())?;
+    Ok(response.into_inner().kvs.into_iter().next().map(|kv| kv.value))
 }
 
 /// The followers' responses to an entry reach the leader only after they have replaced it, and while a read waits
@@ -197,8 +199,8 @@ pub(super) async fn check_everything(cluster: &SimCluster, trace: &Trace, acked:
     let nodes = cluster.data_nodes();
     for (key, value) in acked {
         let index = nodes[key.iter().copied().map(usize::from).sum::<usize>() % nodes.len()];
-        let found = read(cluster, index, key.clone()).await;
-        assert_eq!(found, Some(Some(value.clone())), "acknowledged write lost: {key:?}");
+        let found = try_read(cluster, index, key.clone()).await;
+        assert_eq!(found, Ok(Some(value.clone())), "read of the acknowledged {key:?} on n{}", index + 1);
     }
     trace.log(format!("all {} acknowledged writes are there; {:?}", acked.len(), Handle::current().seed()));
 }
