@@ -71,7 +71,7 @@ demo-migrate: ## move a running etcd to Holdfast, with a writer, a watcher and a
 	@BIN=$(bins) KEEP=$(KEEP) docs/demos/migrate.sh
 
 ##@ Develop
-.PHONY: deps test-deps fix check test test-long console console-test
+.PHONY: deps test-deps fix check test test-long test-slow console console-test
 
 deps: ## install missing packages on Debian, or print them
 	@.ci/deps
@@ -96,14 +96,20 @@ check: ## formatting, lints, tidy rules, links in comments, licenses
 	@# Not the advisories, which need the internet: `cargo deny check advisories`.
 	cargo deny --log-level error check bans licenses sources
 	cargo clippy --workspace --all-targets -- -D warnings
+	@# In the workspace, the server turns on features that an application's build lacks.
+	cargo clippy -p holdfast-client -- -D warnings
 	RUSTDOCFLAGS="-D rustdoc::broken_intra_doc_links" cargo doc --workspace --no-deps --document-private-items
 	cargo test --workspace --test tidy
 
-test: test-deps ## the tests to run before a commit; TEST=name runs only matching ones, also long ones
+test: test-deps ## the tests to run before a commit; TEST=name runs only matching ones, of all suites
 	@.ci/test short $(TEST)
 
-test-long: test-deps ## all other tests: processes under faults, scenarios and more seeds of the simulator
+test-long: test-deps ## the other tests of CI: processes under faults, scenarios and more seeds of the simulator
+	@jepsen-style-tests/compat/peers.sh 3.5
 	@.ci/test long
+
+test-slow: test-deps ## the tests that load the machine or wait for long; they run every night
+	@.ci/test slow
 
 # The result is committed, so that a build of the server needs no Node.js.
 console: ## build the console from node/console/src; needs Node.js
@@ -123,7 +129,7 @@ sim_output := --nocapture --test-threads=1
 
 sim: deps ## run the simulation tests with SEEDS=50 seeds, or only SEED=1234
 	HOLDFAST_SIM_SEED=$(SEED) HOLDFAST_SIM_SEEDS=$(SEEDS) $(sim_test) --test sim $(TEST) -- \
-	    $(if $(SKIP),--skip $(SKIP)) $(sim_output)
+	    $(addprefix --skip ,$(SKIP)) $(sim_output)
 
 sim-build: deps
 	$(sim_test) --test sim --no-run

@@ -14,7 +14,7 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { name: long, run: make test-long }
+          - { name: slow, run: make test-slow }
           # A failure prints the command that repeats its seed.
           - { name: seeds, run: 'make sim TEST=campaigns SEED="$(date +%s)" SEEDS=300' }
           - { name: region-seeds, run: 'make sim TEST=region_faults SEED="$(date +%s)" SEEDS=100' }

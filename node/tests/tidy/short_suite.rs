@@ -1,4 +1,4 @@
-//! `.config/nextest.toml` names the process tests of `make test`. These tests must exist.
+//! `.config/nextest.toml` names the process tests of `make test` and `make test-slow`. These tests must exist.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,16 +8,20 @@ use crate::finding::Finding;
 use crate::source::Source;
 
 const FILE: &str = ".config/nextest.toml";
-const WHY: &str = "nextest ignores an unknown name, so `make test` would silently lose a feature: correct the name";
+const WHY: &str = "nextest ignores an unknown name, so a test would silently move to another suite: correct the name";
 
 pub fn check(root: &Path, sources: &[Source]) -> Vec<Finding> {
     check_names(&std::fs::read_to_string(root.join(FILE)).expect("the file is there"), &tests_of(sources))
 }
 
-/// The names are the alternatives of the pattern that begins with `(?x)`.
+/// The names are the alternatives of the patterns that begin with `(?x)`.
 fn check_names(config: &str, tests: &BTreeSet<String>) -> Vec<Finding> {
-    let lines = config.lines().enumerate().skip_while(|(_, line)| !line.contains("(?x)")).skip(1);
-    let lines: Vec<_> = lines.take_while(|(_, line)| !line.starts_with(')')).collect();
+    let (mut lines, mut is_in_list) = (Vec::new(), false);
+    for (number, line) in config.lines().enumerate() {
+        is_in_list &= !line.starts_with(')');
+        lines.extend(is_in_list.then_some((number, line)));
+        is_in_list |= line.contains("(?x)");
+    }
     assert!(!lines.is_empty(), "{FILE} has no list of tests");
     let names = lines.into_iter().flat_map(|(number, line)| line.split([' ', '|']).map(move |name| (number, name)));
     let unknown = names.filter(|(_, name)| !name.is_empty() && !tests.contains(*name));
@@ -29,8 +33,8 @@ mod tests {
 
     #[test]
     fn renamed_test_of_the_short_suite_is_reported() {
-        let config = "test(/(?x)::(\n    kept | held\n    | lost\n)$/)\nother";
+        let config = "test(/(?x)::(\n    kept | held\n    | lost\n)$/)\nother\n(?x)(\n    gone\n)";
         let findings = check_names(config, &["kept", "held"].map(str::to_owned).into());
-        assert_eq!(findings.iter().map(|finding| finding.line).collect::<Vec<_>>(), [3]);
+        assert_eq!(findings.iter().map(|finding| finding.line).collect::<Vec<_>>(), [3, 7]);
     }
 }
