@@ -322,9 +322,12 @@ async fn checkpoint(leases: &Leases, term: u64) -> Result<(), RequestError> {
 }
 
 async fn run_expiries(leases: &Leases) {
+    let mut has_level = false;
     loop {
         rt::sleep(rt::periodic_pause(EXPIRY_TICK)).await;
-        if !leases.member.replica().is_leader() || leases.health.has(Condition::Secondary) {
+        // Below that level no holder can renew its lease.
+        has_level = has_level || !leases.member.is_below_minimum_level();
+        if !has_level || !leases.member.replica().is_leader() || leases.health.has(Condition::Secondary) {
             if !mutant_active!(DeadlinesOutliveDemotion) {
                 leases.demote();
             }

@@ -14,6 +14,8 @@ use crate::api::{ClientKind, grpc_status};
 
 const CUT_OFF_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// An old cluster gets the minimum feature level only without a member that is gone, and without the alarm CORRUPT.
+const METHODS_OF_OLD_CLUSTERS: [&str; 5] = ["Authenticate", "Topology", "MemberList", "MemberRemove", "Alarm"];
 
 impl ApiContext {
     /// Runs `work`, which waits for the leader and changes nothing. Without a leader, a Go client is sent to its next
@@ -91,12 +93,19 @@ impl RpcMethod {
             // Another member may have passed a read or write on, and can try its next upstream.
             health.hold_while_replaying(self.class != MethodClass::Essential, client.hold_max()).await;
         }
+        let is_joining = needs_state && health.has(Condition::Joining) && !health.has(Condition::Removed);
+        let is_old_cluster = is_joining && health.awaits_minimum_level();
         let rejection = if health.has(Condition::Removed) && !is_monitoring {
             grpc_status::removed()
         } else if health.has(Condition::Witness) && !is_for_operators() {
             grpc_status::member_is_witness()
-        } else if needs_state && health.has(Condition::Joining) && !health.has(Condition::Removed) {
+        } else if is_joining && !is_old_cluster {
             grpc_status::member_joining()
+        } else if is_old_cluster && !METHODS_OF_OLD_CLUSTERS.contains(&self.method) {
+            Status::unavailable(
+                "holdfast: cluster below feature level 5; it serves once all members are upgraded, see \
+                 docs/operate/upgrades.md#clusters-below-feature-level-5",
+            )
         } else if !is_monitoring && health.has(Condition::Replaying) {
             grpc_status::replaying()
         } else if rt::injected_fault() == Some(InjectedFault::Isolation) && !is_for_operators() {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use holdfast_base::rt;
 use holdfast_base::types::FeatureLevel;
 use holdfast_proto::log::Command;
+use holdfast_proto::log::outcome::Result as Outcome;
 use holdfast_store::state::command;
 
 use crate::control::Membership;
@@ -19,6 +20,8 @@ const INITIAL_MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 const INITIAL_MEMBERS_INTERVAL: Duration = Duration::from_millis(20);
 /// Polling interval while an old cluster waits for members, which an operator may have to start.
 const OLD_MEMBERS_INTERVAL: Duration = Duration::from_millis(200);
+/// An operator must disarm an alarm first.
+const REJECTED_RAISE_INTERVAL: Duration = Duration::from_secs(2);
 const PROPOSAL_TIMEOUT_MS: u64 = 5_000;
 
 impl Membership {
@@ -56,11 +59,17 @@ impl Membership {
             let members = self.member.applied_members().unwrap_or_default().members;
             let awaited = members.iter().filter(|entry| entry.member.feature_level < FeatureLevel::MINIMUM);
             let awaited: Vec<String> = awaited.map(|entry| self.member.peers().name_or_id(entry.id.0)).collect();
+            let doc = "docs/operate/upgrades.md#clusters-below-feature-level-5";
             if awaited.is_empty() {
                 let raise = command::as_internal(command::raise_feature_level(FeatureLevel::MINIMUM));
-                let _checked_by_loop = self.writes.propose(raise, Deadline::after_ms(PROPOSAL_TIMEOUT_MS)).await;
+                let outcome = self.writes.propose(raise, Deadline::after_ms(PROPOSAL_TIMEOUT_MS)).await;
+                if let Ok(Some(Outcome::Rejection(rejection))) = outcome.map(|outcome| outcome.result)
+                    && self.member.is_below_minimum_level()
+                {
+                    tracing::warn!(reason = rejection.reason().as_str_name(), doc, "minimum feature level rejected");
+                    rt::sleep(REJECTED_RAISE_INTERVAL).await;
+                }
             } else if awaited != logged {
-                let doc = "docs/operate/upgrades.md#clusters-below-feature-level-5";
                 tracing::warn!(members = awaited.join(","), doc, "waiting for upgraded members");
                 logged = awaited;
             }

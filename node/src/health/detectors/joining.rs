@@ -5,6 +5,7 @@
 //! its client URLs. A restored member also waits for the first revision of its cluster, and after `init`
 //! all members wait until a majority votes. Members with `--initial-cluster` wait for the cluster's feature level.
 //! Members of an old cluster wait until it has [`FeatureLevel::MINIMUM`], so no call needs to check for that level.
+//! Meanwhile they serve only the calls that remove an obstacle to it (`api/call/member_policy.rs`).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -32,15 +33,29 @@ impl Health {
         if self.has_joined.load(Ordering::Relaxed) || is_damaged() {
             return false;
         }
-        let Ok(applied) = state::membership(self.member.store().engine().view().as_ref()) else { return false };
+        let Some(is_in_cluster) = self.is_in_formed_cluster() else { return false };
+        let has_joined = is_in_cluster && !self.member.is_below_minimum_level();
+        self.has_joined.fetch_or(has_joined, Ordering::Relaxed);
+        !has_joined
+    }
+
+    /// Whether this member has its data, and is joining only because its cluster is below [`FeatureLevel::MINIMUM`].
+    pub fn awaits_minimum_level(&self) -> bool {
+        self.member.is_below_minimum_level()
+            && !self.awaits_revision_jump()
+            && self.awaited_initial_level().is_none()
+            && self.is_in_formed_cluster() == Some(true)
+    }
+
+    /// As of the applied state. `None` if that is unreadable.
+    fn is_in_formed_cluster(&self) -> Option<bool> {
+        let applied = state::membership(self.member.store().engine().view().as_ref()).ok()?;
         // Apply publishes its index last. Before that, the cached authentication settings may be older than the state.
         let applied = applied.filter(|(at, _)| at.index <= self.member.replica().applied().index);
         let members = applied.map(|(_, members)| MemberList::from_wire(members)).unwrap_or_default();
         let (id, is_initial) = (self.member.member_id(), self.member.bootstrap_record().incarnation().0 != 0);
-        let has_joined = if is_initial { members.has_published(id) } else { members.get(id).is_some() };
-        let has_joined = has_joined && !members.is_forming() && !self.member.is_below_minimum_level();
-        self.has_joined.fetch_or(has_joined, Ordering::Relaxed);
-        !has_joined
+        let is_member = if is_initial { members.has_published(id) } else { members.get(id).is_some() };
+        Some(is_member && !members.is_forming())
     }
 
     /// The level that a new cluster has yet to get: the highest that all members support that have started. `None` if

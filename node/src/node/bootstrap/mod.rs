@@ -68,8 +68,8 @@ pub enum BootstrapError {
     )]
     NameMismatch { found: String, member: MemberId, given: String },
     #[error(
-        "cluster too old for a rolling upgrade: feature level {level}, needed {}; start this member with its previous \
-         version, and see docs/operate/upgrades.md#clusters-below-feature-level-5",
+        "cluster too old for a rolling upgrade: feature level {level}, needed {}; see \
+         docs/operate/upgrades.md#clusters-below-feature-level-5",
         FeatureLevel::MINIMUM
     )]
     ClusterTooOld { level: FeatureLevel },

@@ -16,8 +16,8 @@ use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
 use holdfast_proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthUserAddRequest, AuthenticateRequest, LeaseKeepAliveRequest, MemberAddRequest, RangeRequest,
-    WatchCreateRequest, WatchRequest,
+    AlarmType, AuthRoleAddRequest, AuthUserAddRequest, AuthenticateRequest, LeaseKeepAliveRequest, MemberAddRequest,
+    RangeRequest, WatchCreateRequest, WatchRequest,
 };
 use holdfast_proto::v3electionpb::CampaignRequest;
 use holdfast_proto::v3electionpb::election_client::ElectionClient;
@@ -312,6 +312,24 @@ async fn old_cluster_rejects_unsigned_tokens_and_shows_its_open_peer_port_only_t
     assert!(!status.contains("peer port open"), "{status}");
     let finished = crate::operator::ctl(&cluster, &[&root, "upgrade", "finish"], 0).await;
     assert!(finished.contains("raised from 5"), "{finished}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_cluster_with_an_alarm_serves_no_keys_until_it_is_disarmed() {
+    let mut cluster = ProcessCluster::start(&spec(1)).await;
+    let member = cluster.client().member_list().await.expect("a list").members[0].id;
+    cluster.client().alarm_raise(member, AlarmType::Corrupt).await.expect("raised");
+    cluster.terminate(0).await;
+    set_feature_level(cluster.data_dir(0), FeatureLevel(4));
+    cluster.spawn(0);
+    cluster.wait_for_log(0, "minimum feature level rejected").await;
+
+    let rejection = get(&cluster, 0, "key", None).await.expect_err("the level is too low");
+    assert!(rejection.message().contains("below feature level 5"), "{rejection}");
+    crate::operator::ctl(&cluster, &["member", "list"], 0).await;
+    crate::operator::ctl(&cluster, &["alarm", "disarm"], 0).await;
+    cluster.wait_for_log(0, "minimum feature level reached").await;
+    get(&cluster, 0, "key", None).await.expect("it serves");
 }
 
 /// Makes a stopped member that of a cluster which has not finished its upgrade.
