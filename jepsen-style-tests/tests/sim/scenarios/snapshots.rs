@@ -176,6 +176,9 @@ pub async fn snapshot_install_without_space(trace: Trace, step: InstallStep) {
     assert_eq!(cluster.take_halted(follower), None);
     disk.clear_faults();
     cluster.restart(leader);
+    // Until it has seen the free space, it may send a client to another member.
+    let health = cluster.server(follower).expect("it runs").components().health.clone();
+    wait_for(&cluster, "a healthy member", |_| !health.is_degraded()).await;
     check_everything(&cluster, &trace, &acked).await;
 }
 
