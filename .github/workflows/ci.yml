@@ -16,6 +16,10 @@ jobs:
     steps:
       - uses: actions/checkout@v7
       - uses: ./.github/actions/setup
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.27"
+          cache: false
       - run: .ci/run
       - if: failure()
         uses: actions/upload-artifact@v7

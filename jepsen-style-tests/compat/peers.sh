@@ -20,7 +20,8 @@ if [ -n "$release" ]; then
     # `go install` rejects these modules, because they have `replace` directives.
     cd "$peers"
     echo "module etcd" >go.mod
-    go get go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3@"v$release" 2>build.log || skip "$(tail -1 build.log)"
+    timeout 10m go get go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3@"v$release" 2>build.log ||
+        skip "$(tail -1 build.log)"
 fi
 for program in etcd=server etcdctl=etcdctl etcdutl=etcdutl; do
     go build -o "$peers/${program%=*}" "go.etcd.io/etcd/${program#*=}/v3" 2>"$peers/build.log" ||
