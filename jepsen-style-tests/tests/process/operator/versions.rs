@@ -1,7 +1,8 @@
 //! What earlier versions have written still opens, and their members work beside those of this one.
 //!
 //! `tests/fixtures/<version>.tar.gz` has a killed member's `data`, its `archive` and a `snapshot`, in `plain` and in
-//! `encrypted`. The fixture of a released version never changes.
+//! `encrypted`. The fixture of a released version never changes. Those that are named after a commit have the formats of
+//! the feature levels 1 (f4acb0c), 4 (77c8971) and 5 (53be745a), with the parts that each commit could write.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -55,37 +56,54 @@ async fn save_fixture() {
 #[tokio::test(flavor = "multi_thread")]
 async fn data_directories_and_archives_of_all_versions_open() {
     let files: Vec<PathBuf> = std::fs::read_dir(fixtures()).unwrap().map(|entry| entry.unwrap().path()).collect();
-    assert!(!files.is_empty());
-    for (file, kind) in files.iter().flat_map(|file| KINDS.map(|kind| (file, kind))) {
-        let folder = tempfile::tempdir().unwrap();
-        let words = format!("--extract --file {} --directory {} {kind}", file.display(), folder.path().display());
-        expect(&run_words(Path::new("tar"), &words), 0, &[]);
-        let dir = folder.path().join(kind);
-        let [mut killed, mut restored, mut imported] =
-            [(); 3].map(|()| ProcessCluster::prepare(&ProcessClusterSpec::holdfast(1)));
-        killed.set_data_dir(0, dir.join("data"));
-        let (from, to, url) = (dir.display(), restored.folder().display(), restored.peer_url(0));
+    assert!(files.len() >= 3);
+    for file in files {
+        let level = match file.file_name().unwrap().to_str().unwrap() {
+            "f4acb0c.tar.gz" => 1,
+            "77c8971.tar.gz" => 4,
+            _ => 5,
+        };
+        for kind in if level < 5 { &KINDS[..1] } else { &KINDS } {
+            println!("{}, {kind}", file.display());
+            let folder = tempfile::tempdir().unwrap();
+            let words = format!("--extract --file {} --directory {} {kind}", file.display(), folder.path().display());
+            expect(&run_words(Path::new("tar"), &words), 0, &[]);
+            open_fixture(&folder.path().join(kind), level).await;
+        }
+    }
+}
+
+/// Level 1 has no archive and no limits, and the history has the addresses of clients from level 5 on.
+async fn open_fixture(dir: &Path, level: u32) {
+    let [mut killed, mut restored, mut imported] =
+        [(); 3].map(|()| ProcessCluster::prepare(&ProcessClusterSpec::holdfast(1)));
+    killed.set_data_dir(0, dir.join("data"));
+    let (from, to, url) = (dir.display(), imported.data_dir(0).display(), imported.peer_url(0));
+    let import = format!(
+        "snapshot restore {from}/snapshot --keep-revisions --data-dir {to} --name n1 --initial-cluster n1={url} \
+         --initial-advertise-peer-urls {url}"
+    );
+    expect(&run_words(&holdfast_bin(), &with_key(import, "--encryption-key-file", dir)), 0, &[]);
+    let mut clusters = vec![(&mut imported, "second"), (&mut killed, "not-archived")];
+    if level > 1 {
+        let (to, url) = (restored.folder().display(), restored.peer_url(0));
         let restore =
             format!("restore --from {from}/archive --to latest --keep-revisions --data-dir {to} --members n1={url}");
-        expect(&run_words(&holdfast_bin(), &with_key(restore, "--archive-key-file", &dir)), 0, &[]);
-        let (to, url) = (imported.data_dir(0).display(), imported.peer_url(0));
-        let import = format!(
-            "snapshot restore {from}/snapshot --keep-revisions --data-dir {to} --name n1 --initial-cluster n1={url} \
-             --initial-advertise-peer-urls {url}"
-        );
-        expect(&run_words(&holdfast_bin(), &with_key(import, "--encryption-key-file", &dir)), 0, &[]);
-        for (cluster, value) in [(&mut killed, "not-archived"), (&mut restored, "second"), (&mut imported, "second")] {
-            cluster.restart(0).await;
-            expect(&ctl(cluster, "get key"), 0, &[value]);
-            expect(&ctl(cluster, "get gone --rev 3"), 0, &["gone\n1"]);
-            expect(&ctl(cluster, "lease timetolive 7a --keys"), 0, &["leased"]);
-            expect(&ctl(cluster, "limits list"), 0, &["app/"]);
-            expect(&ctl(cluster, "user list"), 0, &["root"]);
-        }
-        for cluster in [&killed, &restored] {
-            expect(&ctl(cluster, "history key"), 0, &["+first", "127.0.0.1:"]);
-            expect(&ctl(cluster, "put key new"), 0, &[]);
-        }
+        expect(&run_words(&holdfast_bin(), &with_key(restore, "--archive-key-file", dir)), 0, &[]);
+        clusters.push((&mut restored, "second"));
+    }
+    for (cluster, value) in &mut clusters {
+        cluster.restart(0).await;
+        expect(&ctl(cluster, "get key"), 0, &[value]);
+        expect(&ctl(cluster, "get gone --rev 3"), 0, &["gone\n1"]);
+        expect(&ctl(cluster, "lease timetolive 7a --keys"), 0, &["leased"]);
+        expect(&ctl(cluster, "limits list"), 0, if level > 1 { &["app/"] } else { &[] });
+        expect(&ctl(cluster, "user list"), 0, &["root"]);
+    }
+    // A snapshot has no authors.
+    for (cluster, _) in &clusters[1..] {
+        expect(&ctl(cluster, "history key"), 0, if level < 5 { &["+first"] } else { &["+first", "127.0.0.1:"] });
+        expect(&ctl(cluster, "put key new"), 0, &[]);
     }
 }
 
