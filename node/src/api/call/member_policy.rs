@@ -15,7 +15,7 @@ use crate::api::{ClientKind, grpc_status};
 const CUT_OFF_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// An old cluster gets the minimum feature level only without a member that is gone, and without the alarm CORRUPT.
-const METHODS_OF_OLD_CLUSTERS: [&str; 5] = ["Authenticate", "Topology", "MemberList", "MemberRemove", "Alarm"];
+const METHODS_OF_OLD_CLUSTERS: [&str; 4] = ["Authenticate", "MemberList", "MemberRemove", "Alarm"];
 
 impl ApiContext {
     /// Runs `work`, which waits for the leader and changes nothing. Without a leader, a Go client is sent to its next
