@@ -136,15 +136,17 @@ async fn receive_snapshot(trace: &Trace, acked: &mut Acked) -> (SimCluster, Node
 pub async fn snapshot_install_on_full_disk(trace: Trace) {
     let mut acked = Acked::new();
     let (cluster, follower) = receive_snapshot(&trace, &mut acked).await;
-    let count = |message| trace.text().matches(message).count();
-    let (disk, offers) = (cluster.disk(follower), count("snapshot offer received"));
+    let (count, text) = (|message: &str| trace.text().matches(message).count(), trace.text());
+    // With its id. A newer snapshot may follow, if the leader's hold on its log ended just as this one was offered.
+    let offer = text[text.rfind("offer received").expect("an offer")..].split(" missing").next().expect("a text");
+    let (disk, offers) = (cluster.disk(follower), count(offer));
     disk.set_capacity_bytes(disk.used_bytes());
     sleep(Duration::from_secs(12)).await;
     assert_eq!(cluster.take_halted(follower), None);
     assert_eq!(count("disk full, snapshot install waiting"), 1);
     disk.clear_faults();
     check_everything(&cluster, &trace, &acked).await;
-    assert_eq!(count("snapshot offer received"), offers, "the snapshot was sent again");
+    assert_eq!(count(offer), offers, "the snapshot was sent again");
 }
 
 /// The part of an install that finds the disk full.
