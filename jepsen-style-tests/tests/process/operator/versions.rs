@@ -1,8 +1,8 @@
 //! What earlier versions have written still opens, and their members work beside those of this one.
 //!
 //! `tests/fixtures/<version>.tar.gz` has a killed member's `data`, its `archive` and a `snapshot`, in `plain` and in
-//! `encrypted`. The fixture of a released version never changes. Those that are named after a commit have the formats of
-//! the feature levels 1 (f4acb0c), 4 (77c8971) and 5 (53be745a), with the parts that each commit could write.
+//! `encrypted`. The fixture of a released version never changes. Those that are named after a commit have the formats
+//! of the feature levels 1 (f4acb0c), 4 (77c8971) and 5 (53be745a), with the parts that each commit could write.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -11,7 +11,7 @@ use madsim::rand::{Rng as _, thread_rng};
 use madsim::time::{Instant, sleep};
 
 use super::{EAST, WEST, count_keys, follow, put_keys, run, wait_equal, wait_status};
-use crate::under_many_seeds;
+use crate::{SCENARIO_TIMEOUT, under_many_seeds, under_many_seeds_for};
 
 /// The list prices of S3, in dollars. A listing costs as much as a put, and a deletion nothing.
 const PUT_PRICE: f64 = 0.005 / 1000.0;
@@ -21,7 +21,8 @@ const MONTH: Duration = Duration::from_secs(730 * 3600);
 const SETTLING_TIME: Duration = Duration::from_secs(50);
 /// The longest time between two listings.
 const IDLE_TIME: Duration = Duration::from_secs(180);
-const BUSY_TIME: Duration = Duration::from_secs(30);
+/// One more put in this time adds 22 cents.
+const BUSY_TIME: Duration = Duration::from_secs(60);
 const WRITE_INTERVAL: Duration = Duration::from_millis(500);
 
 fn quiet_clusters() -> [ClusterOptions; 2] {
@@ -53,7 +54,7 @@ async fn busy_dollars(regions: &Regions, client: &Client) -> f64 {
             put.expect("the primary accepts writes");
         }
     };
-    write(BUSY_TIME / 6).await;
+    write(BUSY_TIME / 12).await;
     monthly_dollars(regions, write(BUSY_TIME)).await
 }
 
@@ -102,7 +103,7 @@ async fn quiet_primary(trace: Trace) {
 
 #[test]
 fn monthly_bill_under_many_seeds() {
-    under_many_seeds(monthly_bill);
+    under_many_seeds_for(2 * SCENARIO_TIMEOUT, monthly_bill);
 }
 
 #[test]
