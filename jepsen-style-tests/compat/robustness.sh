@@ -9,6 +9,13 @@
 #                       cutover     a move from the newest etcd, during such faults
 #                       tampered    a changed history must fail; one round
 #                       rollback    a history with data directories that were rolled back must fail; one round
+#
+# The validation of watches and of reads at a revision needs the list of executed requests. That is read from the
+# archives, and from etcd's log up to the fence. Each round has new clusters. The run departs from the framework:
+#   - Requests have 2 s instead of 200 ms, which a busy machine exceeds too often.
+#   - A request that a secondary has rejected counts as not executed. The framework would allow both outcomes.
+#   - `cutover` does not compact during the migration. Holdfast may repeat a compaction of etcd later, and serves the
+#     old revisions meanwhile, which the validator's model forbids.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
