@@ -1,6 +1,5 @@
 //! Command line of the benchmarks.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -34,9 +33,13 @@ pub enum BenchCommand {
     Workloads(Args),
     /// One run with millions of keys: rates, lists, memory, disk, restart, and catch-up of a new member
     Large(large::LargeArgs),
-    /// Answers every request and stores nothing; exits when its standard input closes.
-    #[command(hide = true)]
-    NullServer { listen: SocketAddr },
+    /// The null server, which answers every request and stores nothing. It takes the command line of `holdfast`, so
+    /// that it is started like the other contenders.
+    #[command(name = "serve", hide = true)]
+    NullServer {
+        #[arg(allow_hyphen_values = true)]
+        flags: Vec<String>,
+    },
 }
 
 // Options of the table of cases. Each one replaces a value of the table.

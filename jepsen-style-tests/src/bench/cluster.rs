@@ -1,7 +1,6 @@
 //! A running cluster under test, of Holdfast or etcd: its processes, leader and revision.
 
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -20,10 +19,9 @@ use crate::bench::dataset::Dataset;
 use crate::bench::error::BenchError;
 use crate::bench::host::disk_usage::allocated_bytes;
 use crate::bench::host::proc_stat::{self, Cpu, IdleDetector};
-use crate::bench::host::process::{BenchProcess, Ports};
-use crate::bench::target::{BenchKind, BenchNode, BenchTarget};
+use crate::bench::target::{BenchKind, BenchTarget};
+use crate::testbed::process::{NodeIndex, ProcessCluster};
 
-const ZONES: [&str; 3] = ["a", "b", "c"];
 const START_LIMIT: Duration = Duration::from_secs(60);
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
 const FILL_LIMIT: Duration = Duration::from_secs(300);
@@ -46,18 +44,16 @@ const PROBE_KEYS: usize = 30;
 
 pub struct BenchCluster {
     pub contender: BenchTarget,
-    folder: PathBuf,
-    /// In the order of `members`.
-    nodes: Vec<BenchNode>,
+    processes: ProcessCluster,
+    /// In the order of `processes`.
     members: Vec<Member>,
     is_paused: bool,
 }
 
+/// The connection to a member.
 struct Member {
     url: String,
-    data: PathBuf,
     channel: Channel,
-    process: BenchProcess,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,58 +70,59 @@ pub struct ReplicatedState {
 }
 
 impl BenchCluster {
-    /// Returns when each member accepts writes and all agree on the leader.
-    pub async fn start(contender: &BenchTarget, folder: &Path, ports: &mut Ports) -> Result<Self, BenchError> {
-        let mut nodes = Vec::new();
-        for zone in ZONES.into_iter().take(contender.members()) {
-            let mut address = || ports.take().map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-            let (client, peer) = (address()?, address()?);
-            let advertised = match &contender.peer_delay {
-                Some(delay) => delay.start_proxy(address()?, peer).map_err(BenchError::Proxy)?,
-                None => peer,
-            };
-            let [client_url, listen_peer_url, peer_url] = [client, peer, advertised].map(|at| format!("http://{at}"));
-            let name = format!("{}-{zone}", contender.kind);
-            nodes.push(BenchNode { name, zone, client_url, listen_peer_url, peer_url });
-        }
+    /// Creates `folder`. Returns when each member accepts writes and all agree on the leader.
+    pub async fn start(contender: &BenchTarget, folder: &Path) -> Result<Self, BenchError> {
+        std::fs::create_dir_all(folder).map_err(|source| BenchError::File { path: folder.to_owned(), source })?;
+        let mut processes = ProcessCluster::prepare(&contender.spec(folder));
         let mut members = Vec::new();
-        for node in &nodes {
-            let data = folder.join(&node.name);
-            let command = contender.command(node, &nodes, &data);
-            let process = BenchProcess::start(&node.name, command, folder)?;
-            let channel = endpoint(&node.client_url)?.connect_lazy();
-            members.push(Member { url: node.client_url.clone(), data, channel, process });
+        for (at, url) in processes.endpoints().into_iter().enumerate() {
+            if let Some(delay) = &contender.peer_delay {
+                let proxy = delay.start_proxy(processes.peer_address(at)).map_err(BenchError::Proxy)?;
+                processes.set_peer_proxy(at, proxy);
+            }
+            let channel = endpoint(&url)?.connect_lazy();
+            members.push(Member { url, channel });
         }
-        let mut cluster =
-            Self { contender: contender.clone(), folder: folder.to_owned(), nodes, members, is_paused: false };
+        // Not `ProcessCluster::start`: the null server has no status, and a failure here is an error, not a panic.
+        (0..members.len()).for_each(|at| processes.spawn(at));
+        let mut cluster = Self { contender: contender.clone(), processes, members, is_paused: false };
         cluster.wait_ready().await?;
         Ok(cluster)
     }
 
     pub fn pids(&self) -> Vec<u32> {
-        self.members.iter().map(|member| member.process.id()).collect()
+        (0..self.members.len()).filter_map(|at| self.processes.pid(at)).collect()
     }
 
     /// Sum of all members.
     pub fn disk_bytes(&self) -> u64 {
-        self.members.iter().map(|member| allocated_bytes(&member.data)).sum()
+        (0..self.members.len()).map(|at| allocated_bytes(self.processes.data_dir(at))).sum()
     }
 
     /// Fails if a member has exited.
     pub fn check(&mut self) -> Result<(), BenchError> {
-        self.members.iter_mut().try_for_each(|member| member.process.check())
+        (0..self.members.len()).try_for_each(|at| self.check_member(at))
+    }
+
+    fn check_member(&mut self, at: NodeIndex) -> Result<(), BenchError> {
+        let Some(status) = self.processes.exit_status(at) else { return Ok(()) };
+        let name = format!("{} of {}", self.processes.name(at), self.contender.label);
+        Err(BenchError::Ended { name, status: status.to_string(), log: self.processes.logs(at) })
     }
 
     pub fn pause(&mut self) -> Result<(), BenchError> {
+        self.check()?;
         self.is_paused = true;
-        self.members.iter_mut().try_for_each(|member| member.process.signal("STOP"))
+        (0..self.members.len()).for_each(|at| self.processes.pause(at));
+        Ok(())
     }
 
     pub async fn resume(&mut self) -> Result<(), BenchError> {
         if !std::mem::take(&mut self.is_paused) {
             return Ok(());
         }
-        self.members.iter_mut().try_for_each(|member| member.process.signal("CONT"))?;
+        self.check()?;
+        (0..self.members.len()).for_each(|at| self.processes.resume(at));
         if self.members.len() > 1 {
             tokio::time::sleep(ELECTION_WAIT).await;
         }
@@ -152,7 +149,7 @@ impl BenchCluster {
     }
 
     fn not_ready(&self, limit: Duration, why: String) -> BenchError {
-        let log = self.members[0].process.log_tail();
+        let log = self.processes.logs(0);
         BenchError::NotReady { name: self.contender.label.clone(), seconds: limit.as_secs(), why, log }
     }
 
@@ -272,7 +269,7 @@ impl BenchCluster {
     pub async fn restart_follower(&mut self) -> Result<Duration, BenchError> {
         let ReplicatedState { leader, revision } = self.wait_replicated().await?;
         let at = (leader.at + 1) % self.members.len();
-        self.members[at].process.kill();
+        self.processes.kill9(at);
         self.start_again(at, revision).await
     }
 
@@ -285,26 +282,24 @@ impl BenchCluster {
         let client = Client::connect([url.clone()], Options::default());
         let client = client.map_err(|error| BenchError::call("connect", &url, error))?;
         change_members(&url, async || client.member_remove(id).await.map(drop)).await?;
-        let Member { process, data, .. } = &mut self.members[at];
-        process.kill();
-        std::fs::remove_dir_all(&data).map_err(|source| BenchError::File { path: data.clone(), source })?;
+        self.processes.kill9(at);
+        self.processes.wipe(at);
         // As a voter, because etcd's learners serve no linearizable reads.
-        let peer_url = &self.nodes[at].peer_url;
+        let peer_url = &self.processes.peer_url(at);
         change_members(&url, async || client.member_add([peer_url], JoinAs::Voter).await.map(drop)).await?;
-        self.contender.flags.push("--initial-cluster-state=existing".to_owned());
+        self.processes.add_flag(at, "--initial-cluster-state=existing");
         self.start_again(at, revision).await
     }
 
     /// Waits until the member has `revision` in its own state too.
     async fn start_again(&mut self, at: usize, revision: i64) -> Result<Duration, BenchError> {
-        let (node, member, begun) = (&self.nodes[at], &mut self.members[at], Instant::now());
-        let command = self.contender.command(node, &self.nodes, &member.data);
-        member.process = BenchProcess::start(&node.name, command, &self.folder)?;
+        let begun = Instant::now();
+        self.processes.spawn(at);
         for consistency in [Consistency::Linearizable, Consistency::Serializable] {
-            while !member.get(b"ready", consistency).await.is_ok_and(|read| read.revision >= revision) {
-                member.process.check()?;
+            while !self.members[at].get(b"ready", consistency).await.is_ok_and(|read| read.revision >= revision) {
+                self.check_member(at)?;
                 if begun.elapsed() > RECOVERY_TIMEOUT {
-                    return Err(member.failed("get", format!("not served after {RECOVERY_TIMEOUT:?}")));
+                    return Err(self.members[at].failed("get", format!("not served after {RECOVERY_TIMEOUT:?}")));
                 }
                 sleep(POLL_INTERVAL).await;
             }
@@ -366,6 +361,16 @@ impl BenchCluster {
             }
         }
         Ok(())
+    }
+}
+
+impl Drop for BenchCluster {
+    /// Prints the crashes, for which `ProcessCluster` would panic. `bench large` must still print its results then.
+    fn drop(&mut self) {
+        (0..self.members.len()).for_each(|at| self.processes.kill9(at));
+        if let Some(crashes) = self.processes.take_crashes() {
+            eprintln!("bench: {}: {crashes}", self.contender.label);
+        }
     }
 }
 
@@ -448,4 +453,22 @@ pub fn endpoint(url: &str) -> Result<Endpoint, BenchError> {
 
 fn describe(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn exited_process_error_has_log_tail() {
+        let folder = tempfile::tempdir().expect("a folder");
+        // The shell takes the first argument, `serve`, for a script, and reports that it is missing.
+        let program = "sh".into();
+        let label = "shell".to_owned();
+        let shell = BenchTarget { kind: BenchKind::Holdfast, label, program, flags: Vec::new(), peer_delay: None };
+        let Err(error) = BenchCluster::start(&shell, folder.path()).await else { panic!("the shell serves") };
+        let BenchError::Ended { status, log, .. } = error else { panic!("{error}") };
+        assert!(status.starts_with("exit status: "), "{status}");
+        assert!(log.contains("serve"), "{log}");
+    }
 }

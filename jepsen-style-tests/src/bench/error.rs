@@ -19,14 +19,10 @@ pub enum BenchError {
     UnknownWorkload { name: String, known: String },
     #[error("program is a script: {}, its CPU time is not the server's; name the binary", path.display())]
     Wrapper { path: PathBuf },
-    #[error("start failed: {}: {source}", path.display())]
-    Spawn { path: PathBuf, source: io::Error },
     #[error("server exited: {name} ({status}); the end of its log:\n{log}")]
     Ended { name: String, status: String, log: String },
     #[error("server not ready: {name}, after {seconds} s ({why}); the end of its log:\n{log}")]
     NotReady { name: String, seconds: u64, why: String, log: String },
-    #[error("no free loopback port between {first} and {last}")]
-    NoPort { first: u16, last: u16 },
     #[error("disk too small: {free_mib} MiB free, {needed_mib} MiB needed; use fewer --keys, or another --folder")]
     NoSpace { free_mib: u64, needed_mib: u64 },
     #[error("machine short of {what}: less than {reserve_mib} MiB left")]

@@ -21,7 +21,6 @@ use crate::bench::cluster::{BenchCluster, FILL_VALUE_BYTES_MAX};
 use crate::bench::connection;
 use crate::bench::dataset::{BenchWorkload, ClosedLoop, Dataset};
 use crate::bench::error::BenchError;
-use crate::bench::host::process::Ports;
 use crate::bench::host::{disk_usage, proc_stat};
 use crate::bench::load::{self, BenchLoad, check_page};
 use crate::bench::print_results;
@@ -154,7 +153,7 @@ async fn run_steps(
     dataset: &Arc<Dataset>,
     run: &mut LargeRun,
 ) -> Result<(), BenchError> {
-    let mut cluster = BenchCluster::start(contender, folder, &mut Ports::new()).await?;
+    let mut cluster = BenchCluster::start(contender, folder).await?;
     fill(&cluster, dataset, run).await?;
     cluster.wait_replicated().await?;
     cluster.wait_idle().await;

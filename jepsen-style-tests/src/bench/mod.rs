@@ -6,7 +6,7 @@
 //!   report      medians and paired ratios, in the Markdown of `table`
 //!   args        command line
 //!   target      the contenders: Holdfast, an etcd found on the machine, and `null_server`, which stores nothing
-//!   cluster     three members of one contender
+//!   cluster     three members of one contender, in a `ProcessCluster` of the testbed
 //!   load        one run of closed-loop clients: warm-up, window, stragglers
 //!   watchers    one run of many watchers
 //!   connection  their calls, directly on HTTP/2
@@ -79,7 +79,7 @@ pub fn main() -> ExitCode {
         Err(error) => return failed(&BenchError::Runtime(error)),
     };
     let done = match cli.command {
-        Some(BenchCommand::NullServer { listen }) => runtime.block_on(null_server::serve(listen)).map(|()| 0),
+        Some(BenchCommand::NullServer { flags }) => runtime.block_on(null_server::serve(&flags)).map(|()| 0),
         Some(BenchCommand::Overhead(args)) => runtime.block_on(until_signalled(overhead::measure(args))),
         Some(BenchCommand::Overload(args)) => runtime.block_on(until_signalled(overload::measure(args))),
         Some(BenchCommand::Zones(args)) => runtime.block_on(until_signalled(runner::measure(Suite::Zones, args))),

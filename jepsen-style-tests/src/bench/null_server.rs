@@ -24,13 +24,11 @@ use crate::bench::error::BenchError;
 
 pub const VALUE_BYTES_MAX: usize = 1_000_000;
 
-/// Ends when standard input closes, which means that the parent process has exited.
-pub async fn serve(listen: SocketAddr) -> Result<(), BenchError> {
-    std::thread::spawn(|| {
-        let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
-        std::process::exit(0);
-    });
-    answer(listen).await
+/// Of Holdfast's flags, it reads only `--listen-client-urls`.
+pub async fn serve(flags: &[String]) -> Result<(), BenchError> {
+    let listen = flags.iter().find_map(|flag| flag.strip_prefix("--listen-client-urls=http://")?.parse().ok());
+    let hint = "set --listen-client-urls=http://IP:PORT";
+    answer(listen.ok_or(BenchError::NoServer { what: "the address of the null server", hint })?).await
 }
 
 pub async fn answer(listen: SocketAddr) -> Result<(), BenchError> {

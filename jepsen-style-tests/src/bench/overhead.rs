@@ -19,7 +19,6 @@ use super::cases::{CONNECTIONS_MAX, VALUE_BYTES};
 use super::cluster::{BenchCluster, FILL_TXN_PUTS, FILL_VALUE_BYTES_MAX};
 use super::dataset::{BenchWorkload, ClosedLoop, Dataset};
 use super::error::BenchError;
-use super::host::process::Ports;
 use super::load::{self, BenchLoad, Measured};
 use super::runner::{create_data_folder, target_order};
 use super::table::Table;
@@ -116,7 +115,7 @@ fn geometric_mean(ratios: &[f64]) -> [f64; 3] {
 pub async fn measure(args: OverheadArgs) -> Result<u64, BenchError> {
     let folder = create_data_folder(&args.setup)?;
     let dataset = Dataset::new(KEYS, VALUE_BYTES, args.setup.seed);
-    let mut bench = Overhead { args, dataset, folder: folder.path(), ports: Ports::new() };
+    let bench = Overhead { args, dataset, folder: folder.path() };
     let (all, text) = match bench.args.feature {
         Feature::Archive => bench.archive().await?,
         Feature::Scrub => bench.scrub().await?,
@@ -142,12 +141,11 @@ struct Overhead<'a> {
     args: OverheadArgs,
     dataset: Arc<Dataset>,
     folder: &'a Path,
-    ports: Ports,
 }
 
 impl Overhead<'_> {
     /// Two clusters. The idle one is not stopped, because a new leader would start its archiver again.
-    async fn archive(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
+    async fn archive(&self) -> Result<(Vec<Pairs>, String), BenchError> {
         let archive = self.create_folder("archive")?;
         let archived = self.start("with", &format!("--archive-url={}", archive.display())).await?;
         let clusters = [self.start("without", "--archive-url=").await?, archived];
@@ -166,7 +164,7 @@ impl Overhead<'_> {
     }
 
     /// One cluster, on which a scrub is started and canceled in turns.
-    async fn scrub(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
+    async fn scrub(&self) -> Result<(Vec<Pairs>, String), BenchError> {
         let cluster = self.start("members", &large_state_flags(self.args.state_mib)).await?;
         let (client, url) = cluster.connect().await?;
         cluster.put_in_transactions(ballast(self.args.state_mib), drop).await?;
@@ -192,7 +190,7 @@ impl Overhead<'_> {
     }
 
     /// One cluster, whose clients send keys in every other run.
-    async fn idempotency_keys(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
+    async fn idempotency_keys(&self) -> Result<(Vec<Pairs>, String), BenchError> {
         let cluster = self.start("members", "--archive-url=").await?;
         let mut all = vec![Pairs::new(ClosedLoop { clients: 1, ..PUTS }), Pairs::new(PUTS)];
         for (pairs, first_round) in all.iter_mut().zip([0, self.args.pairs]) {
@@ -208,7 +206,7 @@ impl Overhead<'_> {
     }
 
     /// Two clusters. The idle one is stopped, so that its compactions do not run during the turn of the other.
-    async fn growth(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
+    async fn growth(&self) -> Result<(Vec<Pairs>, String), BenchError> {
         let OverheadArgs { keys, value_bytes, retention_seconds, .. } = self.args;
         let [few, many] = [KEYS, keys].map(|keys| Dataset::new(keys, value_bytes, self.args.setup.seed));
         self.dataset = Arc::clone(&few);
@@ -264,10 +262,10 @@ impl Overhead<'_> {
     }
 
     /// Without the regular scrub, which would run during both halves of the pairs.
-    async fn start(&mut self, name: &str, flags: &str) -> Result<BenchCluster, BenchError> {
+    async fn start(&self, name: &str, flags: &str) -> Result<BenchCluster, BenchError> {
         let mut holdfast = target::holdfast(&self.args.setup)?;
         holdfast.flags = flags.split(' ').chain(["--scrub-interval=0"]).map(str::to_owned).collect();
-        let cluster = BenchCluster::start(&holdfast, &self.create_folder(name)?, &mut self.ports).await?;
+        let cluster = BenchCluster::start(&holdfast, &self.folder.join(name)).await?;
         cluster.fill(&self.dataset).await?;
         Ok(cluster)
     }

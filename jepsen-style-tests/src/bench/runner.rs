@@ -18,7 +18,6 @@ use crate::bench::dataset::{ClosedLoop, Dataset};
 use crate::bench::error::BenchError;
 use crate::bench::host::peer_delay::PeerDelay;
 use crate::bench::host::proc_stat::{self, Cpu, ThreadTimes};
-use crate::bench::host::process::Ports;
 use crate::bench::load::{self, BenchLoad, ErrorCount, Measured, add_errors};
 use crate::bench::print_results;
 use crate::bench::report::{self, BenchRecord};
@@ -122,11 +121,10 @@ pub fn create_data_folder(setup: &BenchSetup) -> Result<TempDir, BenchError> {
 }
 
 async fn start_clusters(contenders: &[BenchTarget], folder: &Path) -> Result<Vec<BenchCluster>, BenchError> {
-    let mut ports = Ports::new();
     let mut clusters = Vec::new();
     for contender in contenders {
         eprintln!("bench: starting {}", contender.label);
-        clusters.push(BenchCluster::start(contender, folder, &mut ports).await?);
+        clusters.push(BenchCluster::start(contender, &folder.join(contender.kind.to_string())).await?);
     }
     Ok(clusters)
 }

@@ -1,4 +1,4 @@
-//! The servers to measure: program, version and command line.
+//! The servers to measure: program, version and flags.
 
 use std::fmt;
 use std::fs::File;
@@ -13,6 +13,7 @@ use crate::bench::args::BenchSetup;
 use crate::bench::error::BenchError;
 use crate::bench::host::peer_delay::PeerDelay;
 use crate::bench::host::process::output;
+use crate::testbed::process::{ProcessClusterSpec, Server};
 
 /// Same for both stores, and more than any run fills.
 const QUOTA_BYTES: u64 = 8 * 1024 * 1024 * 1024;
@@ -48,22 +49,13 @@ pub struct BenchTarget {
     pub kind: BenchKind,
     pub label: String,
     #[serde(skip)]
-    program: PathBuf,
+    pub program: PathBuf,
     /// In addition to those that all contenders get.
     #[serde(skip)]
     pub flags: Vec<String>,
     /// If set, members reach each other through proxies.
     #[serde(skip)]
     pub peer_delay: Option<PeerDelay>,
-}
-
-pub struct BenchNode {
-    pub name: String,
-    pub zone: &'static str,
-    pub client_url: String,
-    pub listen_peer_url: String,
-    /// Where the other members connect.
-    pub peer_url: String,
 }
 
 impl BenchTarget {
@@ -101,30 +93,16 @@ impl BenchTarget {
     }
 
     /// Settings not given here keep the server's default.
-    pub fn command(&self, own: &BenchNode, all: &[BenchNode], data: &Path) -> Command {
-        let mut command = Command::new(&self.program);
-        match self.kind {
-            BenchKind::Null => {
-                command.args(["null-server", own.client_url.trim_start_matches("http://")]);
-                return command;
-            }
-            BenchKind::Holdfast => {
-                command.args(["serve", "--zone", own.zone]);
-            }
-            BenchKind::Etcd => {}
-        }
-        let peers: Vec<_> = all.iter().map(|node| format!("{}={}", node.name, node.peer_url)).collect();
-        command
-            .args(["--name", &own.name])
-            .arg("--data-dir")
-            .arg(data)
-            .args(["--listen-client-urls", &own.client_url, "--advertise-client-urls", &own.client_url])
-            .args(["--listen-peer-urls", &own.listen_peer_url, "--initial-advertise-peer-urls", &own.peer_url])
-            .args(["--initial-cluster", &peers.join(",")])
-            .args(["--initial-cluster-token", "bench", "--initial-cluster-state", "new"])
-            .args(["--quota-backend-bytes", &QUOTA_BYTES.to_string()])
-            .args(&self.flags);
-        command
+    pub fn spec(&self, folder: &Path) -> ProcessClusterSpec {
+        let server = match self.kind {
+            BenchKind::Holdfast | BenchKind::Null => Server::Holdfast,
+            BenchKind::Etcd => Server::Etcd,
+        };
+        let spec = ProcessClusterSpec::of(server, self.members()).program(self.program.clone());
+        let mut spec = spec.flag("--quota-backend-bytes", QUOTA_BYTES);
+        spec.flags.extend_from_slice(&self.flags);
+        spec.folder = Some(folder.to_owned());
+        spec
     }
 }
 
@@ -146,8 +124,9 @@ pub fn holdfast(setup: &BenchSetup) -> Result<BenchTarget, BenchError> {
     let beside = || Some(std::env::current_exe().ok()?.with_file_name("holdfast"));
     let program = setup.holdfast.clone().or_else(beside).filter(|program| program.is_file());
     let hint = "build it (cargo build --release --workspace --bins), or name it with --holdfast";
-    let program = program.ok_or(BenchError::NoServer { what: "the holdfast binary", hint })?;
-    let text = output(Command::new(&program).arg("--version")).unwrap_or_default();
+    let missing = || BenchError::NoServer { what: "a holdfast binary that runs", hint };
+    let program = program.ok_or_else(missing)?;
+    let text = output(Command::new(&program).arg("--version")).ok_or_else(missing)?;
     let named = |line: &&str| line.to_ascii_lowercase().contains("holdfast");
     let line = text.lines().find(named).unwrap_or("");
     let version = line.split(|c: char| c.is_whitespace() || c == ',').find(|word| is_version(word)).unwrap_or("");

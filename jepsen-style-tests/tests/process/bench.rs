@@ -42,6 +42,15 @@ fn history_is_compacted_under_load() {
 }
 
 #[test]
+fn null_server_is_measured_like_a_store() {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let options = "--only null --workload put --clients 2 --value-bytes 256 --keys 10 --rounds 1 --warm-up 0 \
+                   --seconds 0.5";
+    let run = &bench(options, folder)["runs"][0];
+    assert_eq!(run["kind"], "null", "{run}");
+}
+
+#[test]
 fn requests_across_zones_take_at_least_a_round_trip() {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let options = "zones --only holdfast --round-trip-ms 10,30 --through follower --clients 2 --keys 10 --rounds 1 \

@@ -8,7 +8,7 @@
 //! cannot do this for a round trip of 1 ms, because tokio's timers count in milliseconds.
 
 use std::io::{self, Read as _, Write as _};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -21,6 +21,7 @@ const CHUNK_BYTES_MAX: usize = 64 * 1024;
 /// Beyond this nothing is read, so that the sender blocks.
 const QUEUED_CHUNKS_MAX: usize = 1024;
 const PROBES: usize = 21;
+const ANY_PORT: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 0);
 
 /// Zero at first. Clones share the round trip.
 #[derive(Clone, Debug, Default)]
@@ -35,8 +36,8 @@ impl PeerDelay {
     }
 
     /// Returns the address of a new proxy in front of `target`. It listens until this process exits.
-    pub fn start_proxy(&self, address: SocketAddr, target: SocketAddr) -> io::Result<SocketAddr> {
-        let (listener, delay) = (TcpListener::bind(address)?, self.clone());
+    pub fn start_proxy(&self, target: SocketAddr) -> io::Result<SocketAddr> {
+        let (listener, delay) = (TcpListener::bind(ANY_PORT)?, self.clone());
         let address = listener.local_addr()?;
         thread::Builder::new().spawn(move || {
             for caller in listener.incoming().map_while(Result::ok) {
@@ -52,9 +53,8 @@ impl PeerDelay {
 
     /// Times single bytes through a proxy and back. The result includes the cost of the proxy itself.
     pub fn measure_round_trip(&self) -> io::Result<Percentiles> {
-        let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
-        let listener = TcpListener::bind(any_port)?;
-        let near = TcpStream::connect(self.start_proxy(any_port, listener.local_addr()?)?)?;
+        let listener = TcpListener::bind(ANY_PORT)?;
+        let near = TcpStream::connect(self.start_proxy(listener.local_addr()?)?)?;
         let (far, _) = listener.accept()?;
         let mut times = Latencies::default();
         for _ in 0..PROBES {

@@ -31,7 +31,6 @@ use self::probe::{Essential, essential_calls};
 use super::args::BenchSetup;
 use super::cluster::{BenchCluster, endpoint};
 use super::error::BenchError;
-use super::host::process::Ports;
 use super::host::{machine, proc_stat};
 use super::print_results;
 use super::runner::create_data_folder;
@@ -143,7 +142,7 @@ struct Phase {
 /// Returns 0, because failed requests are what it measures.
 pub async fn measure(args: OverloadArgs) -> Result<u64, BenchError> {
     let folder = create_data_folder(&args.setup)?;
-    let (mut ports, mut phases) = (Ports::new(), Vec::new());
+    let mut phases = Vec::new();
     let sync_ms = args.sync_delay_ms.unwrap_or(0);
     let fault = args.scan_delay_ms.map(|ms| InjectFaultRequest { fault: Fault::Scan.into(), ms, sync_ms });
     for mut target in BenchTarget::all(&args.setup, Ceiling::Omitted)? {
@@ -151,8 +150,7 @@ pub async fn measure(args: OverloadArgs) -> Result<u64, BenchError> {
         target.flags.extend(fault.filter(|_| is_holdfast).map(|_| "--allow-gameday".to_owned()));
         for (number, &load) in args.loads.iter().filter(|load| is_holdfast || **load != Load::Scans).enumerate() {
             let folder = folder.path().join(format!("{}-{number}", target.kind));
-            std::fs::create_dir(&folder).map_err(|source| BenchError::File { path: folder.clone(), source })?;
-            let cluster = BenchCluster::start(&target, &folder, &mut ports).await?;
+            let cluster = BenchCluster::start(&target, &folder).await?;
             let urls = cluster.urls(cluster.wait_replicated().await?.leader);
             let injecting =
                 fault.filter(|_| is_holdfast && load != Load::Scans).map(|fault| keep_injected(&urls, fault));

@@ -1,5 +1,6 @@
 //! A cluster of processes, with operations on its nodes.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -32,8 +33,9 @@ pub struct ProcessCluster {
     tls: Option<Tls>,
     links: Option<Links>,
     proxies_clients: bool,
-    /// Dropped after the nodes, so that the processes end before their files are removed.
-    folder: TempDir,
+    folder: PathBuf,
+    /// Removes `folder`. Dropped after the nodes, so that the processes end before their files are removed.
+    temporary: Option<TempDir>,
 }
 
 impl ProcessCluster {
@@ -42,12 +44,18 @@ impl ProcessCluster {
     /// # Panics
     /// If they do not start.
     pub async fn start(spec: &ProcessClusterSpec) -> Self {
-        let mut cluster = Self::spawn_all(spec);
+        Self::start_with(spec, |_| {}).await
+    }
+
+    /// Like [`Self::start`]. Before the nodes start, `configure` can set flags that depend on their addresses or on the
+    /// folder. It is called again for a new cluster if a port was taken.
+    pub async fn start_with(spec: &ProcessClusterSpec, configure: impl Fn(&mut Self)) -> Self {
+        let mut cluster = Self::spawn_all(spec, &configure);
         for _ in 1..START_ATTEMPTS {
             if !cluster.has_port_conflict().await {
                 break;
             }
-            cluster = Self::spawn_all(spec);
+            cluster = Self::spawn_all(spec, &configure);
         }
         cluster.wait_formed().await;
         if cluster.server == Server::Holdfast {
@@ -56,8 +64,9 @@ impl ProcessCluster {
         cluster
     }
 
-    fn spawn_all(spec: &ProcessClusterSpec) -> Self {
+    fn spawn_all(spec: &ProcessClusterSpec, configure: impl Fn(&mut Self)) -> Self {
         let mut cluster = Self::prepare(spec);
+        configure(&mut cluster);
         (0..cluster.len()).for_each(|index| cluster.spawn(index));
         cluster
     }
@@ -68,7 +77,13 @@ impl ProcessCluster {
 
     /// Assigns addresses and folders, but starts nothing.
     pub fn prepare(spec: &ProcessClusterSpec) -> Self {
-        let folder = tempfile::Builder::new().prefix("holdfast-process-").tempdir().expect("a temporary folder");
+        let (folder, temporary) = match &spec.folder {
+            Some(given) => (given.clone(), None),
+            None => {
+                let created = TempDir::with_prefix("holdfast-process-").expect("a temporary folder");
+                (created.path().to_owned(), Some(created))
+            }
+        };
         let net = Net::draw();
         let mut cluster = Self {
             nodes: Vec::new(),
@@ -86,20 +101,25 @@ impl ProcessCluster {
             },
             proxies_clients: matches!(spec.proxy_mode, ProxyMode::Proxied { .. }),
             folder,
+            temporary,
         };
         for zone in &spec.zones {
             cluster.add_machine(zone);
         }
-        let all: Vec<String> = cluster.nodes.iter().map(|node| format!("{}={}", node.name, node.peer_url())).collect();
-        cluster.nodes.iter_mut().for_each(|node| node.initial_cluster = all.join(","));
+        cluster.list_initial_members();
         cluster
+    }
+
+    fn list_initial_members(&mut self) {
+        let all: Vec<String> = self.nodes.iter().map(|node| format!("{}={}", node.name, node.peer_url())).collect();
+        self.nodes.iter_mut().for_each(|node| node.initial_cluster = all.join(","));
     }
 
     /// It is not a member yet.
     pub fn add_machine(&mut self, zone: &str) -> NodeIndex {
         let index = self.nodes.len();
         let name = format!("n{}", index + 1);
-        let mut node = NodeProcess::new(self.server, &name, zone, self.net.take(index), self.folder.path());
+        let mut node = NodeProcess::new(self.server, &name, zone, self.net.take(index), &self.folder);
         node.flags.clone_from(&self.flags);
         node.program.clone_from(&self.program);
         (node.client_scheme, node.peer_scheme) = (self.client_scheme, self.peer_scheme);
@@ -196,20 +216,37 @@ impl ProcessCluster {
         node.peer_url()
     }
 
+    /// Where the node listens for its peers, behind any proxy.
+    pub fn peer_address(&self, index: NodeIndex) -> SocketAddr {
+        self.nodes[index].addresses.peer
+    }
+
+    /// Makes the other nodes connect to the caller's proxy for this node. Call it before the first start.
+    pub fn set_peer_proxy(&mut self, index: NodeIndex, proxy: SocketAddr) {
+        self.nodes[index].advertised.peer = proxy;
+        self.list_initial_members();
+    }
+
     /// For a separate disk. Call it before the first start.
     pub fn set_data_dir(&mut self, index: NodeIndex, data_dir: PathBuf) {
         self.nodes[index].data_dir = data_dir;
     }
 
-    /// Has all data and logs; removed when the cluster is dropped.
+    /// Has all data and logs. A temporary one is removed when the cluster is dropped.
     pub fn folder(&self) -> &Path {
-        self.folder.path()
+        &self.folder
     }
 
     /// Ends the nodes, and keeps their data and logs.
     pub fn keep(mut self) {
-        self.folder.disable_cleanup(true);
-        eprintln!("data and logs are in {}", self.folder.path().display());
+        eprintln!("data and logs are in {}", self.keep_folder().display());
+    }
+
+    fn keep_folder(&mut self) -> &Path {
+        if let Some(temporary) = &mut self.temporary {
+            temporary.disable_cleanup(true);
+        }
+        &self.folder
     }
 
     /// Without the program.
@@ -299,6 +336,16 @@ impl ProcessCluster {
 
     pub fn is_running(&mut self, index: NodeIndex) -> bool {
         self.nodes[index].is_running()
+    }
+
+    /// `None` before the start, and after [`Self::kill9`].
+    pub fn pid(&self, index: NodeIndex) -> Option<u32> {
+        self.nodes[index].pid()
+    }
+
+    /// `None` unless the process has ended by itself.
+    pub fn exit_status(&mut self, index: NodeIndex) -> Option<ExitStatus> {
+        self.nodes[index].ended()
     }
 
     /// # Panics
@@ -391,12 +438,10 @@ impl Drop for ProcessCluster {
             node.kill9();
         }
         if std::env::var_os("HOLDFAST_KEEP").is_some() {
-            self.folder.disable_cleanup(true);
-            eprintln!("data and logs are in {}", self.folder.path().display());
+            eprintln!("data and logs are in {}", self.keep_folder().display());
         }
         if !panics && let Some(crashes) = self.take_crashes() {
-            self.folder.disable_cleanup(true);
-            panic!("{crashes}; data and logs are in {}", self.folder.path().display());
+            panic!("{crashes}; data and logs are in {}", self.keep_folder().display());
         }
     }
 }

@@ -24,6 +24,8 @@ pub struct ProcessClusterSpec {
     pub tls: Option<Tls>,
     /// For every node.
     pub flags: Vec<String>,
+    /// For data and logs. It must exist, and it outlasts the cluster. By default, the cluster has a temporary folder.
+    pub folder: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +81,7 @@ impl ProcessClusterSpec {
             tls: None,
             program: None,
             flags: Vec::new(),
+            folder: None,
         }
     }
 

@@ -313,6 +313,19 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn dropped_cluster_kills_its_processes_and_leaves_a_given_folder() {
+        let folder = tempfile::tempdir().unwrap();
+        let spec = ProcessClusterSpec { folder: Some(folder.path().to_owned()), ..ProcessClusterSpec::holdfast(1) };
+        let mut cluster = ProcessCluster::prepare(&spec);
+        cluster.nodes[0].child = Some(Command::new("sleep").arg("60").spawn().unwrap());
+        let process = PathBuf::from(format!("/proc/{}", cluster.pid(0).unwrap()));
+        assert!(process.exists());
+        drop(cluster);
+        assert!(!process.exists());
+        assert!(folder.path().exists());
+    }
+
+    #[tokio::test]
     async fn crashed_process_fails_the_test() {
         let mut cluster = cluster();
         let mut child = Command::new("sh").args(["-c", "ulimit -c 0; kill -s ABRT $$"]).spawn().unwrap();
