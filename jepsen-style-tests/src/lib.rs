@@ -17,6 +17,7 @@
 //!   soak            whether members use ever more of a resource
 //!   bin/jepsen      `jepsen check`, `run`, `failover`, `corruption` and `soak`
 //!   tests/process   tests with real processes, one module for each subject
+//!   tests/live      the Rust client and holdfastctl, against real servers
 //!   tests/sim       campaigns and scenarios in the simulator
 //! ```
 //!

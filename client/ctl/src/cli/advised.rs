@@ -2,10 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const FOLDERS: [&str; 5] = ["proto/src", "node/src", "node/crates", "client/src", "client/ctl/src"];
 /// Takes the place of what an operator or a message fills in.
 pub(crate) const VALUE: &str = "1";
+
+/// Tests of two crates include this file, and their folders have different depths.
+fn workspace_root() -> &'static Path {
+    let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    folders.find(|folder| folder.join("Cargo.lock").is_file()).expect("a workspace")
+}
 
 fn rust_files(folder: &Path) -> Vec<PathBuf> {
     let paths = std::fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path());
@@ -23,7 +28,7 @@ pub(crate) fn quoted_texts() -> Vec<(PathBuf, String)> {
         let quoted = code.lines().flat_map(|line| line.split('`').skip(1).step_by(2));
         quoted.map(|text| (file.clone(), text.to_owned())).collect::<Vec<_>>()
     };
-    FOLDERS.iter().flat_map(|folder| rust_files(&Path::new(ROOT).join(folder))).flat_map(of_file).collect()
+    FOLDERS.iter().flat_map(|folder| rust_files(&workspace_root().join(folder))).flat_map(of_file).collect()
 }
 
 /// The words of a command, with [`VALUE`] for `<a file>`, `{name}` and `NAME`.

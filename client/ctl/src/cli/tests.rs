@@ -58,10 +58,14 @@ fn command_in(line: &str) -> String {
 fn every_command_is_run_by_a_test_with_authentication_on() {
     let mut all = BTreeSet::new();
     all_commands(&Cli::command(), "", &mut all);
-    let lines = include_str!("../../tests/live/commands.txt").lines();
+    let lines = include_str!("../../../../jepsen-style-tests/tests/live/ctl/commands.txt").lines();
     let run: BTreeSet<String> =
         lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(command_in).collect();
-    assert_eq!(all.difference(&run).collect::<Vec<_>>(), Vec::<&String>::new(), "missing in tests/live/commands.txt");
+    assert_eq!(
+        all.difference(&run).collect::<Vec<_>>(),
+        Vec::<&String>::new(),
+        "missing in tests/live/ctl/commands.txt"
+    );
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! same feature.
 //!
 //! A new command needs a variant of [`Command`], an arm in [`execute`] and in `cli/advice.rs`, an example in
-//! `cli/help.rs`, and a line in `tests/live/commands.txt`.
+//! `cli/help.rs`, and a line in `jepsen-style-tests/tests/live/ctl/commands.txt`.
 
 pub(crate) mod access;
 pub(crate) mod coordination;

@@ -1,5 +1,4 @@
-//! Reports a test as skipped, which Rust's test harness cannot do once the test runs. Tests of the client include this
-//! file by its path.
+//! Reports a test as skipped, which Rust's test harness cannot do once the test runs.
 
 use std::fmt::Display;
 use std::fs::OpenOptions;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use holdfast_client::{Client, ExecutionStatus, Options, Update};
 
-use crate::cluster::Cluster;
+use crate::cluster::{find_leader, start};
 
 const WRITERS: usize = 4;
 /// Writes of each writer before the leader is killed, and again after.
@@ -58,16 +58,16 @@ async fn collect(mut watch: holdfast_client::Watch, last: &str) -> Vec<(String, 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_watch_and_lease_survive_leader_kill() {
-    let mut cluster = Cluster::start(3).await;
-    let client = cluster.client(Options::default());
-    let leader = cluster.leader(&client).await;
+    let mut cluster = start(3).await;
+    let client = cluster.client();
+    let leader = find_leader(&cluster, &client).await;
 
     let lease = client.lease_grant(3).await.expect("grant");
     client.put("alive", "yes").lease(lease.id).await.expect("put");
     let keeper = client.lease_keep_alive(lease.id).await.expect("kept");
 
     // A separate client, which first knows only the leader to be killed: its watch must move.
-    let doomed = Client::connect([&cluster.members[leader].endpoint], Options::default()).expect("options");
+    let doomed = Client::connect([cluster.endpoint(leader)], Options::default()).expect("options");
     let watch = doomed.watch("w/").prefix().await.expect("watch");
     doomed.sync_endpoints().await.expect("sync");
     let watching = tokio::spawn(collect(watch, "w/end"));
@@ -78,7 +78,7 @@ async fn writes_watch_and_lease_survive_leader_kill() {
     while client.get("w/").prefix().count_only().await.expect("get").count < (WRITERS * WRITES_EACH) as i64 {
         tokio::task::yield_now().await;
     }
-    cluster.kill(leader);
+    cluster.kill9(leader);
     let killed = Instant::now();
     leader_is_dead.store(true, Ordering::SeqCst);
 
@@ -122,9 +122,9 @@ async fn writes_watch_and_lease_survive_leader_kill() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_fails_over_from_hung_member() {
-    let cluster = Cluster::start(3).await;
-    let observer = cluster.client(Options::default());
-    let leader = cluster.leader(&observer).await;
+    let mut cluster = start(3).await;
+    let observer = cluster.client();
+    let leader = find_leader(&cluster, &observer).await;
     let hanging = (leader + 1) % 3;
 
     // Reads and a watch on the member that is about to hang.
@@ -134,13 +134,13 @@ async fn client_fails_over_from_hung_member() {
         read_attempt_timeout: Duration::from_millis(500),
         ..Options::default()
     };
-    let client = Client::connect([&cluster.members[hanging].endpoint], options).expect("options");
+    let client = Client::connect([cluster.endpoint(hanging)], options).expect("options");
     let watch = client.watch("w/").prefix().await.expect("watch");
     client.get("k").await.expect("get");
     client.sync_endpoints().await.expect("sync");
     let watching = tokio::spawn(collect(watch, "w/end"));
 
-    cluster.freeze(hanging);
+    cluster.pause(hanging);
     let begun = Instant::now();
     client.get("k").await.expect("another member answers");
     assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());

@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use holdfast_client::{AttachedKeys, Code, Error, Options};
+use holdfast_client::{AttachedKeys, Code, Error};
 
-use crate::cluster::Cluster;
+use crate::cluster::{start, start_holdfast};
 
 #[tokio::test]
 async fn lease_lifecycle_from_grant_to_revoke() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(Options::default());
+    let cluster = start(1).await;
+    let client = cluster.client();
     let lease = client.lease_grant_with_id(0x1234, 60).await.expect("grant");
     assert_eq!((lease.id, lease.ttl), (0x1234, 60));
     let again = client.lease_grant_with_id(0x1234, 60).await.expect_err("taken");
@@ -34,8 +34,8 @@ async fn lease_lifecycle_from_grant_to_revoke() {
 
 #[tokio::test]
 async fn keep_alive_extends_lease_and_reports_its_loss() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(Options::default());
+    let cluster = start(1).await;
+    let client = cluster.client();
     let lease = client.lease_grant(2).await.expect("grant");
     let mut keeper = client.lease_keep_alive(lease.id).await.expect("kept");
     let beats = lease.ttl * 3 + 2;
@@ -52,8 +52,8 @@ async fn keep_alive_extends_lease_and_reports_its_loss() {
 
 #[tokio::test]
 async fn put_with_ttl_expires_and_leaves_no_lease_if_rejected() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(Options::default());
+    let cluster = start(1).await;
+    let client = cluster.client();
     let hour = Duration::from_secs(3600);
     let rejected = client.put("missing", "").ignore_value().ttl(hour).await;
     assert!(matches!(rejected, Err(Error::Rejected { .. })), "{rejected:?}");
@@ -73,8 +73,8 @@ async fn put_with_ttl_expires_and_leaves_no_lease_if_rejected() {
 
 #[tokio::test]
 async fn put_with_ttl_and_idempotency_key_is_executed_once() {
-    let Some(cluster) = Cluster::start_holdfast(1).await else { return };
-    let (client, hour) = (cluster.client(Options::default()), Duration::from_secs(3600));
+    let Some(cluster) = start_holdfast(1).await else { return };
+    let (client, hour) = (cluster.client(), Duration::from_secs(3600));
     let put = |value| client.with_idempotency_key("once", hour).put("k", value).ttl(hour);
     let first = put("v").await.expect("put");
     assert_eq!(put("v").await.expect("repeated").lease, first.lease);

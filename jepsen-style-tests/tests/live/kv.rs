@@ -3,12 +3,12 @@
 use holdfast_client::proto::etcdserverpb::response_op::Response;
 use holdfast_client::{Client, Code, Compare, Delete, Error, Get, Options, Order, Put, SortBy, Txn};
 
-use crate::cluster::Cluster;
+use crate::cluster::{addresses, find_leader, start};
 
 #[tokio::test]
 async fn put_get_delete() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(Options::default());
+    let cluster = start(1).await;
+    let client = cluster.client();
     for (key, value) in [("a", "3"), ("b/1", "2"), ("b/2", "1"), ("c", "0")] {
         client.put(key, value).await.expect("put");
     }
@@ -44,8 +44,8 @@ async fn put_get_delete() {
 
 #[tokio::test]
 async fn transactions_nest() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(Options::default());
+    let cluster = start(1).await;
+    let client = cluster.client();
     let claim = || {
         client
             .txn()
@@ -68,27 +68,28 @@ async fn transactions_nest() {
 
 #[tokio::test]
 async fn members_status_and_the_snapshot() {
-    let cluster = Cluster::start(3).await;
-    let client = cluster.client(Options::default());
+    let cluster = start(3).await;
+    let client = cluster.client();
     client.put("k", "v").await.expect("put");
 
     let members = client.member_list().await.expect("list").members;
     assert_eq!(members.len(), 3);
-    let mut synced = client.sync_endpoints().await.expect("sync");
+    let mut given = addresses(&cluster);
+    let syncing = Client::connect(&given, Options::default()).expect("options");
+    let mut synced = syncing.sync_endpoints().await.expect("sync");
     synced.sort();
-    let mut given = cluster.endpoints();
     given.sort();
     assert_eq!(synced, given, "known ones keep the names they were given");
-    let lonely = Client::connect([&cluster.members[0].endpoint], Options::default()).expect("options");
+    let lonely = Client::connect([cluster.endpoint(0)], Options::default()).expect("options");
     assert_eq!(lonely.sync_endpoints().await.expect("sync").len(), 3);
     let every = Options { endpoint_sync_interval: Some(std::time::Duration::from_millis(50)), ..Options::default() };
-    let following = Client::connect([&cluster.members[0].endpoint], every).expect("options");
+    let following = Client::connect([cluster.endpoint(0)], every).expect("options");
     while following.endpoints().len() < 3 {
         following.get("k").await.expect("get");
     }
 
-    let leader = cluster.leader(&client).await;
-    let status = client.status(&cluster.members[leader].endpoint).await.expect("status");
+    let leader = find_leader(&cluster, &client).await;
+    let status = client.status(&cluster.endpoint(leader)).await.expect("status");
     assert_eq!(status.leader, status.header.expect("header").member_id);
 
     let target = members.iter().find(|member| member.id != status.leader).expect("three").id;
@@ -99,7 +100,7 @@ async fn members_status_and_the_snapshot() {
     let mut hashes = Vec::new();
     for endpoint in cluster.endpoints() {
         // A linearizable read through each member ensures that it has applied the write.
-        cluster.client(Options::default()).get("k").await.expect("get");
+        cluster.client().get("k").await.expect("get");
         let own = Client::connect([&endpoint], Options::default()).expect("options");
         own.get("k").await.expect("get");
         hashes.push(client.hash_kv(&endpoint, revision).await.expect("hash").hash);
@@ -107,24 +108,24 @@ async fn members_status_and_the_snapshot() {
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
 
     let mut file = Vec::new();
-    let saved = client.snapshot(&cluster.members[0].endpoint, &mut file).await.expect("snapshot");
+    let saved = client.snapshot(&cluster.endpoint(0), &mut file).await.expect("snapshot");
     assert_eq!(saved.bytes, file.len() as u64);
     assert_eq!(file[file.len() - 32..], saved.sha256);
-    client.defragment(&cluster.members[0].endpoint).await.expect("defragment");
+    client.defragment(&cluster.endpoint(0)).await.expect("defragment");
     assert!(client.alarms().await.expect("alarms").alarms.is_empty());
 }
 
 /// A member that forwarded a write to the leader applies it before it answers, as in etcd.
 #[tokio::test]
 async fn acknowledged_write_is_visible_on_its_member() {
-    let cluster = Cluster::start(3).await;
-    for member in &cluster.members {
-        let client = Client::connect([&member.endpoint], Options::default()).expect("options");
+    let cluster = start(3).await;
+    for endpoint in cluster.endpoints() {
+        let client = Client::connect([&endpoint], Options::default()).expect("options");
         for n in 0..100 {
             let value = n.to_string();
             client.put("own", value.as_str()).await.expect("put");
             let seen = client.get("own").serializable().await.expect("get");
-            assert_eq!(seen.kvs[0].value, value, "through {}", member.endpoint);
+            assert_eq!(seen.kvs[0].value, value, "through {endpoint}");
         }
     }
 }

@@ -3,9 +3,9 @@
 use futures::StreamExt;
 use holdfast_client::proto::mvccpb::Event;
 use holdfast_client::proto::mvccpb::event::EventType;
-use holdfast_client::{Error, Options, Put, Update, Watch};
+use holdfast_client::{Error, Put, Update, Watch};
 
-use crate::cluster::Cluster;
+use crate::cluster::start;
 
 async fn next_events(watch: &mut Watch) -> Vec<Event> {
     loop {
@@ -18,8 +18,8 @@ async fn next_events(watch: &mut Watch) -> Vec<Event> {
 
 #[tokio::test]
 async fn watch_without_revision_delivers_later_events() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(Options::default());
+    let cluster = start(1).await;
+    let client = cluster.client();
     let before = client.put("k/0", "old").await.expect("put").header.expect("header").revision;
     let mut watch = client.watch("k/").prefix().prev_kv().await.expect("watch");
     assert_eq!(watch.start_revision(), before + 1);
@@ -54,8 +54,8 @@ async fn watch_without_revision_delivers_later_events() {
 
 #[tokio::test]
 async fn watch_from_old_revision_applies_filters() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(Options::default());
+    let cluster = start(1).await;
+    let client = cluster.client();
     let first = client.put("k", "1").await.expect("put").header.expect("header").revision;
     client.delete("k").await.expect("delete");
     client.put("k", "2").await.expect("put");
@@ -73,8 +73,8 @@ async fn watch_from_old_revision_applies_filters() {
 
 #[tokio::test]
 async fn watch_of_compacted_revision_returns_compact_revision() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(Options::default());
+    let cluster = start(1).await;
+    let client = cluster.client();
     for n in 0..5 {
         client.put("k", n.to_string()).await.expect("put");
     }
@@ -90,8 +90,8 @@ async fn watch_of_compacted_revision_returns_compact_revision() {
 
 #[tokio::test]
 async fn watch_progress_can_be_requested() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(Options::default());
+    let cluster = start(1).await;
+    let client = cluster.client();
     let mut watch = client.watch("k").await.expect("watch");
     let revision = client.put("other", "1").await.expect("put").header.expect("header").revision;
     let reported = loop {
@@ -108,8 +108,8 @@ async fn watch_progress_can_be_requested() {
 
 #[tokio::test]
 async fn fragmented_revision_is_reassembled() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.client(Options::default());
+    let cluster = start(1).await;
+    let client = cluster.client();
     for n in 0..40 {
         client.put(format!("big/{n:02}"), vec![b'x'; 100 * 1024]).await.expect("put");
     }

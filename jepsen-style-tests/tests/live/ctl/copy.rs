@@ -5,10 +5,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use holdfast_client::{Client, Options, Put, Txn};
+use holdfast_client::{Client, Put, Txn};
+use holdfast_jepsen::testbed::process::{ProcessCluster, command, holdfastctl_bin};
 
-use crate::cluster::Cluster;
-use crate::command::command;
+use crate::cluster::start_holdfast;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Several pages of an export, and several transactions of an import.
@@ -16,15 +16,15 @@ const KEYS: usize = 500;
 
 /// One member, and a folder in which the commands run.
 struct Fixture {
-    cluster: Cluster,
+    cluster: ProcessCluster,
     client: Client,
     folder: tempfile::TempDir,
 }
 
 impl Fixture {
     async fn start() -> Option<Self> {
-        let cluster = Cluster::start_holdfast(1).await?;
-        let client = cluster.client(Options::default());
+        let cluster = start_holdfast(1).await?;
+        let client = cluster.client();
         Some(Self { cluster, client, folder: tempfile::tempdir().expect("a folder") })
     }
 
@@ -39,8 +39,8 @@ impl Fixture {
     }
 
     fn spawn(&self, words: &str) -> Child {
-        let mut ctl = command(env!("CARGO_BIN_EXE_holdfastctl").as_ref());
-        ctl.current_dir(&self.folder).args(["--endpoints", &self.cluster.endpoints()[0]]).args(words.split(' '));
+        let mut ctl = command(&holdfastctl_bin());
+        ctl.current_dir(&self.folder).args(["--endpoints", &self.cluster.endpoint(0)]).args(words.split(' '));
         ctl.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("starts")
     }
 

@@ -2,15 +2,15 @@
 //! commands.txt has the other commands.
 
 use holdfast_client::{Access, Client, Limit, Options, PermittedKeys, Switch, Tenant};
+use holdfast_jepsen::testbed::process::{command, holdfastctl_bin};
 
-use crate::cluster::Cluster;
-use crate::command::command;
+use crate::cluster::start_holdfast;
 
 #[tokio::test]
 async fn stored_text_stays_text() {
     const TEXT: &str = "a\x1b[2J\nforged";
-    let Some(cluster) = Cluster::start_holdfast(1).await else { return };
-    let client = cluster.client(Options::default());
+    let Some(cluster) = start_holdfast(1).await else { return };
+    let client = cluster.client();
     client.switch_off(Switch::LargeRanges, TEXT, TEXT).await.expect("off");
     client.set_limit(Tenant::User(TEXT.into()), Limit { requests_per_s: 1, ..Limit::default() }).await.expect("set");
     client.role_add(TEXT).await.expect("a role");
@@ -21,8 +21,8 @@ async fn stored_text_stays_text() {
     let lists =
         ["switch list", "switch list -w table", "limits list", "limits list -w table", "role list", "role get r"];
     for words in lists.into_iter().chain(["lease timetolive 7 --keys", "status", "events"]) {
-        let mut ctl = command(env!("CARGO_BIN_EXE_holdfastctl").as_ref());
-        let output = ctl.args(["--endpoints", &cluster.endpoints()[0]]).args(words.split(' ')).output().expect("runs");
+        let mut ctl = command(&holdfastctl_bin());
+        let output = ctl.args(["--endpoints", &cluster.endpoint(0)]).args(words.split(' ')).output().expect("runs");
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(!text.contains('\x1b') && !text.contains("\nforged"), "{words}: {text}");
         assert!(text.contains("forged") || words == "status", "{words}: {output:?}");
@@ -31,17 +31,17 @@ async fn stored_text_stays_text() {
 
 #[tokio::test]
 async fn switches_are_listed_without_quorum() {
-    let Some(mut cluster) = Cluster::start_holdfast(3).await else { return };
-    let client = cluster.client(Options::default());
+    let Some(mut cluster) = start_holdfast(3).await else { return };
+    let client = cluster.client();
     client.switch_off(Switch::LargeRanges, "ann", "scans").await.expect("off");
     // After a linearizable read, this member has applied the switch.
-    let survivor = cluster.endpoints().remove(0);
+    let survivor = cluster.endpoint(0);
     let survivor_client = Client::connect([&survivor], Options::default()).expect("options");
     survivor_client.policy().await.expect("read");
-    cluster.kill(1);
-    cluster.kill(2);
+    cluster.kill9(1);
+    cluster.kill9(2);
 
-    let mut ctl = command(env!("CARGO_BIN_EXE_holdfastctl").as_ref());
+    let mut ctl = command(&holdfastctl_bin());
     let output = ctl.args(["--endpoints", &survivor, "switch", "list"]).output().expect("runs");
     assert!(String::from_utf8_lossy(&output.stdout).contains("by ann: scans\n"), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("may be outdated"), "{output:?}");

@@ -4,10 +4,9 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
-use holdfast_client::Options;
+use holdfast_jepsen::testbed::process::{Program, Server, command, find_or_skip, holdfastctl_bin};
 
-use crate::cluster::Cluster;
-use crate::command::command;
+use crate::cluster::{addresses, start};
 
 /// Commands run by both tools, in order. Only reads, because both use the same store.
 const READS: &[&str] = &[
@@ -57,12 +56,6 @@ const TXNS: &[&str] = &[
     "create(\"k\") = \"0\"\n\nput k no\n\nget k\nget nothing\nput k \"with \\\"quotes\\\"\" --prev-kv\n\n",
 ];
 
-/// The path of a program, if it is installed.
-fn installed(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|folder| folder.join(program)).find(|file| file.is_file())
-}
-
 struct Tool {
     program: PathBuf,
     endpoint: String,
@@ -94,15 +87,12 @@ impl Tool {
 }
 
 fn etcdctl(endpoint: &str) -> Option<Tool> {
-    let Some(program) = installed("etcdctl") else {
-        crate::skip::skip("etcdctl is not installed");
-        return None;
-    };
+    let program = find_or_skip(Program::Etcdctl)?;
     Some(Tool { program, endpoint: endpoint.to_owned() })
 }
 
 fn holdfastctl(endpoint: &str) -> Tool {
-    Tool { program: env!("CARGO_BIN_EXE_holdfastctl").into(), endpoint: endpoint.to_owned() }
+    Tool { program: holdfastctl_bin(), endpoint: endpoint.to_owned() }
 }
 
 /// Renames the fields of transaction responses from etcdctl 3.4 to those of later versions.
@@ -147,11 +137,11 @@ fn without_ids(text: &str) -> String {
 
 #[tokio::test]
 async fn reads_are_answered_like_etcdctl_does() {
-    let cluster = Cluster::start(1).await;
-    let endpoint = &cluster.members[0].endpoint;
+    let cluster = start(1).await;
+    let endpoint = &addresses(&cluster)[0];
     let Some(theirs) = etcdctl(endpoint) else { return };
     let ours = holdfastctl(endpoint);
-    let client = cluster.client(Options::default());
+    let client = cluster.client();
     client.lease_grant_with_id(0x1000, 9_000_000).await.expect("grant");
     client.put("a", "3").await.expect("put");
     client.put("a", "2").await.expect("put");
@@ -184,12 +174,12 @@ async fn reads_are_answered_like_etcdctl_does() {
 #[tokio::test]
 async fn writes_and_transactions_are_answered_like_etcdctl_does() {
     for format in ["simple", "json"] {
-        let (one, other) = (Cluster::start(1).await, Cluster::start(1).await);
-        let Some(theirs) = etcdctl(&one.members[0].endpoint) else { return };
-        let ours = holdfastctl(&other.members[0].endpoint);
+        let (one, other) = (start(1).await, start(1).await);
+        let Some(theirs) = etcdctl(&addresses(&one)[0]) else { return };
+        let ours = holdfastctl(&addresses(&other)[0]);
         let same = |command: &str, input: &str| {
             let normalize = |text: String| {
-                with_newer_names(&without_ids(&text)).replace(&one.members[0].endpoint, &other.members[0].endpoint)
+                with_newer_names(&without_ids(&text)).replace(&addresses(&one)[0], &addresses(&other)[0])
             };
             let expected = normalize(theirs.answer(format, command, input));
             assert_eq!(normalize(ours.answer(format, command, input)), expected, "-w {format} {command} {input}");
@@ -201,8 +191,8 @@ async fn writes_and_transactions_are_answered_like_etcdctl_does() {
             same("txn", txn);
         }
         same("put from-stdin", "typed\nin");
-        one.client(Options::default()).lease_grant_with_id(0x2000, 1000).await.expect("grant");
-        other.client(Options::default()).lease_grant_with_id(0x2000, 1000).await.expect("grant");
+        one.client().lease_grant_with_id(0x2000, 1000).await.expect("grant");
+        other.client().lease_grant_with_id(0x2000, 1000).await.expect("grant");
         same("put leased v --lease 2000", "");
         same("get leased", "");
         same("lease revoke 2000", "");
@@ -232,10 +222,10 @@ fn sorted(text: &str) -> Vec<String> {
 #[tokio::test]
 async fn member_commands_match_etcdctl() {
     for format in ["simple", "json"] {
-        let cluster = Cluster::start(1).await;
-        let endpoint = &cluster.members[0].endpoint;
+        let cluster = start(1).await;
+        let endpoint = &addresses(&cluster)[0];
         let Some(theirs) = etcdctl(endpoint) else { return };
-        let client = cluster.client(Options::default());
+        let client = cluster.client();
         let mut reported = Vec::new();
         // Member IDs are derived from the address and the time in seconds, and no ID is used twice.
         for (tool, address) in [(theirs, "http://127.0.0.1:8"), (holdfastctl(endpoint), "http://127.0.0.1:9")] {
@@ -260,11 +250,11 @@ async fn member_commands_match_etcdctl() {
 
 #[tokio::test]
 async fn watch_output_matches_etcdctl() {
-    let cluster = Cluster::start(1).await;
-    let endpoint = &cluster.members[0].endpoint;
+    let cluster = start(1).await;
+    let endpoint = &addresses(&cluster)[0];
     let Some(theirs) = etcdctl(endpoint) else { return };
     let ours = holdfastctl(endpoint);
-    let client = cluster.client(Options::default());
+    let client = cluster.client();
     client.put("foo", "bar").await.expect("put");
     client.put("foo", "baz").await.expect("put");
     client.delete("foo").await.expect("delete");
@@ -292,8 +282,8 @@ async fn watch_output_matches_etcdctl() {
 
 #[tokio::test]
 async fn holdfastctl_failures_match_etcdctl_exit_codes() {
-    let cluster = Cluster::start(1).await;
-    let endpoint = &cluster.members[0].endpoint;
+    let cluster = start(1).await;
+    let endpoint = &addresses(&cluster)[0];
     let ours = holdfastctl(endpoint);
     let theirs = etcdctl(endpoint);
     let cases: [(&[&str], &str, i32, &str); 12] = [
@@ -328,8 +318,8 @@ async fn holdfastctl_failures_match_etcdctl_exit_codes() {
 
 #[tokio::test]
 async fn watch_runs_its_command_like_etcdctl() {
-    let cluster = Cluster::start(1).await;
-    let (endpoint, client) = (&cluster.members[0].endpoint, cluster.client(Options::default()));
+    let cluster = start(1).await;
+    let (endpoint, client) = (&addresses(&cluster)[0], cluster.client());
     client.put("config", b"\"gr\xc3\xbcn\"\n\xff".to_vec()).await.expect("put");
     let script =
         r#"printf '%s\n' "$ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"; false"#;
@@ -345,8 +335,8 @@ async fn watch_runs_its_command_like_etcdctl() {
 
 #[tokio::test]
 async fn member_ids_in_json_are_accepted_back() {
-    let cluster = Cluster::start(1).await;
-    let ours = holdfastctl(&cluster.members[0].endpoint);
+    let cluster = start(1).await;
+    let ours = holdfastctl(&addresses(&cluster)[0]);
     for (flag, port) in [(" --hex", 8), ("", 9)] {
         let add = format!("member add n{port} --learner --peer-urls=http://127.0.0.1:{port}{flag}");
         let added: serde_json::Value = serde_json::from_str(&ours.answer("json", &add, "")).expect("JSON");
@@ -359,8 +349,8 @@ async fn member_ids_in_json_are_accepted_back() {
 
 #[tokio::test]
 async fn snapshot_save_writes_a_complete_file() {
-    let cluster = Cluster::start(1).await;
-    let endpoint = &cluster.members[0].endpoint;
+    let cluster = start(1).await;
+    let endpoint = &addresses(&cluster)[0];
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("backup.db");
     let path = path.to_str().expect("text");
@@ -381,7 +371,7 @@ async fn snapshot_save_writes_a_complete_file() {
     let piped = holdfastctl(endpoint).run(&["snapshot", "save", "-"], "");
     assert_eq!([reader.join().expect("read").len(), piped.stdout.len()], [bytes.len(); 2]);
     // A Holdfast snapshot is not an etcd database.
-    if let (Some(theirs), false) = (etcdctl(endpoint), cluster.is_holdfast) {
+    if let (Some(theirs), Server::Etcd) = (etcdctl(endpoint), cluster.server()) {
         theirs.answer("simple", &format!("snapshot status {path}"), "");
     }
 }

@@ -1,12 +1,12 @@
 //! The commands of `holdfast` that messages advise. A unit test checks those of `holdfastctl`.
 
-use crate::advised::{quoted_texts, words_of};
-use crate::cluster::built;
-use crate::command::command;
+use holdfast_jepsen::testbed::process::{command, holdfast_bin};
+
+use super::advised::{quoted_texts, words_of};
 
 #[test]
 fn every_advised_command_of_the_server_exists() {
-    let server = built("holdfast").expect("run `cargo build --workspace --bins` first");
+    let server = holdfast_bin();
     let advised: Vec<_> = quoted_texts().into_iter().filter(|(_, text)| text.starts_with("holdfast ")).collect();
     assert!(advised.len() > 3, "{advised:?}");
     for (file, text) in advised {

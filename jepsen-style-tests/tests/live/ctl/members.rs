@@ -3,13 +3,12 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
-use holdfast_client::Options;
+use holdfast_jepsen::testbed::process::{command, holdfastctl_bin};
 
-use crate::cluster::Cluster;
-use crate::command::command;
+use crate::cluster::{addresses, find_leader, start_holdfast};
 
 fn holdfastctl(endpoints: &str, words: &str) -> Command {
-    let mut ctl = command(env!("CARGO_BIN_EXE_holdfastctl").as_ref());
+    let mut ctl = command(&holdfastctl_bin());
     ctl.args(["--endpoints", endpoints]).args(words.split(' '));
     ctl
 }
@@ -23,41 +22,41 @@ fn expect(endpoints: &str, words: &str, code: i32, expected: &str) {
 
 #[tokio::test]
 async fn only_the_member_that_is_down_may_stop() {
-    let Some(mut cluster) = Cluster::start_holdfast(3).await else { return };
-    let first = &cluster.endpoints()[0];
+    let Some(mut cluster) = start_holdfast(3).await else { return };
+    let first = &cluster.endpoint(0);
     expect(first, "wait --ready --timeout 30s", 0, "READY");
-    expect(first, "wait --ok-to-stop m9", 128, "has m0, m1, m2");
-    cluster.kill(2);
-    expect(first, "wait --ok-to-stop m2 --timeout 30s", 0, "OK TO STOP: m2");
-    expect(first, "wait --ready m1 --timeout 30s", 0, "READY: m1");
-    expect(first, "wait --ok-to-stop m1 --timeout 1s", 11, "NOT OK TO STOP: m1: 1 of 3 voters would be left");
-    expect(first, "wait --ready --timeout 0", 11, "NOT READY: member m2 is unreachable");
-    cluster.kill(1);
-    expect(first, "wait --ok-to-stop m2 --timeout 0", 11, "NO QUORUM");
-    expect(first, "member remove m9", 128, "has m0, m1, m2");
-    cluster.kill(0);
+    expect(first, "wait --ok-to-stop n9", 128, "has n1, n2, n3");
+    cluster.kill9(2);
+    expect(first, "wait --ok-to-stop n3 --timeout 30s", 0, "OK TO STOP: n3");
+    expect(first, "wait --ready n2 --timeout 30s", 0, "READY: n2");
+    expect(first, "wait --ok-to-stop n2 --timeout 1s", 11, "NOT OK TO STOP: n2: 1 of 3 voters would be left");
+    expect(first, "wait --ready --timeout 0", 11, "NOT READY: member n3 is unreachable");
+    cluster.kill9(1);
+    expect(first, "wait --ok-to-stop n3 --timeout 0", 11, "NO QUORUM");
+    expect(first, "member remove n9", 128, "has n1, n2, n3");
+    cluster.kill9(0);
     expect(first, "wait --ready --timeout 1s", 2, "not running");
 }
 
 #[tokio::test]
 async fn advice_for_a_pod_uses_kubectl() {
-    let Some(mut cluster) = Cluster::start_holdfast(3).await else { return };
-    let first = &cluster.endpoints()[0];
-    cluster.kill(2);
-    expect(first, "wait --ok-to-stop m2 --timeout 30s", 0, "");
-    expect(first, "status", 10, "run:   systemctl start holdfast      # on m2\n");
-    expect(first, "member update m2 --peer-urls http://kv-2.prod.svc.invalid:2380", 0, "updated");
-    expect(first, "wait --ready m0 --timeout 30s", 0, "");
+    let Some(mut cluster) = start_holdfast(3).await else { return };
+    let first = &cluster.endpoint(0);
+    cluster.kill9(2);
+    expect(first, "wait --ok-to-stop n3 --timeout 30s", 0, "");
+    expect(first, "status", 10, "run:   systemctl start holdfast      # on n3\n");
+    expect(first, "member update n3 --peer-urls http://kv-2.prod.svc.invalid:2380", 0, "updated");
+    expect(first, "wait --ready n1 --timeout 30s", 0, "");
     expect(first, "status", 10, "run:   kubectl -n prod describe pod kv-2\n");
     // The console shows the member's own answer.
-    let topology = cluster.client(Options::default()).topology().await.expect("an answer");
+    let topology = cluster.client().topology().await.expect("an answer");
     assert!(topology.problems.iter().any(|it| it.command == "kubectl -n prod describe pod kv-2"), "{topology:?}");
     expect("kv-2.prod.svc.invalid:2379", "status", 2, "run:   kubectl -n prod ");
 }
 
 #[tokio::test]
 async fn wait_outlasts_frozen_members_but_not_a_wrong_password() {
-    let Some(cluster) = Cluster::start_holdfast(3).await else { return };
+    let Some(mut cluster) = start_holdfast(3).await else { return };
     let all = &cluster.endpoints().join(",");
     for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
         expect(all, words, 0, "");
@@ -65,7 +64,7 @@ async fn wait_outlasts_frozen_members_but_not_a_wrong_password() {
     expect(all, "--user root:wrong wait --ready --timeout 30s", 1, "authentication failed");
     expect(all, "wait --ready --timeout 30s", 1, "use --user");
 
-    (0..3).for_each(|member| cluster.freeze(member));
+    (0..3).for_each(|member| cluster.pause(member));
     let mut wait = holdfastctl(all, "--user root:secret wait --ready --timeout 60s");
     let mut wait = wait.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().expect("runs");
     let mut reasons = BufReader::new(wait.stderr.take().expect("piped")).lines().map(|line| line.expect("text"));
@@ -79,31 +78,32 @@ async fn wait_outlasts_frozen_members_but_not_a_wrong_password() {
 
 #[tokio::test]
 async fn members_are_changed_by_name_through_a_follower() {
-    let Some(cluster) = Cluster::start_holdfast(3).await else { return };
-    let client = cluster.client(Options::default());
-    let leader = cluster.leader(&client).await;
+    let Some(cluster) = start_holdfast(3).await else { return };
+    let client = cluster.client();
+    let leader = find_leader(&cluster, &client).await;
     let (given, target) = ((leader + 1) % 3, (leader + 2) % 3);
-    let follower = &cluster.endpoints()[given];
+    let follower = &cluster.endpoint(given);
+    let [leader, target] = [leader, target].map(|member| cluster.name(member));
     expect(follower, "wait --ready --timeout 30s", 0, "READY");
-    expect(follower, &format!("move-leader m{target}"), 0, "Leadership transferred");
-    expect(follower, "status", 10, &format!("leader m{target}"));
-    expect(follower, &format!("member promote m{leader}"), 1, "can only promote a learner");
+    expect(follower, &format!("move-leader {target}"), 0, "Leadership transferred");
+    expect(follower, "status", 10, &format!("leader {target}"));
+    expect(follower, &format!("member promote {leader}"), 1, "can only promote a learner");
 
     let members = client.member_list().await.expect("a list").members;
-    let old = members.iter().find(|member| member.name == format!("m{leader}")).expect("listed");
-    let update = format!("member update m{leader} --peer-urls {},http://127.0.0.1:9", old.peer_ur_ls[0]);
+    let old = members.iter().find(|member| member.name == leader).expect("listed");
+    let update = format!("member update {leader} --peer-urls {},http://127.0.0.1:9", old.peer_ur_ls[0]);
     expect(follower, &update, 0, &format!("{:x} updated", old.id));
-    expect(follower, &format!("member remove m{leader}"), 0, &format!("{:x} removed", old.id));
+    expect(follower, &format!("member remove {leader}"), 0, &format!("{:x} removed", old.id));
 }
 
 #[tokio::test]
 async fn endpoints_of_unrelated_clusters_are_an_error() {
-    let (Some(one), Some(other)) = (Cluster::start_holdfast(1).await, Cluster::start_holdfast(1).await) else { return };
+    let (Some(one), Some(other)) = (start_holdfast(1).await, start_holdfast(1).await) else { return };
     for cluster in [&one, &other] {
         // A new cluster describes itself once it has applied its first entries.
-        cluster.client(Options::default()).put("k", "v").await.expect("written");
+        cluster.client().put("k", "v").await.expect("written");
     }
-    let endpoints = [one.endpoints(), other.endpoints()].concat();
+    let endpoints = [addresses(&one), addresses(&other)].concat();
     for words in ["put k v", "get k", "lock k true", "topology"] {
         let output = holdfastctl(&endpoints.join(","), words).output().expect("runs");
         let error = String::from_utf8_lossy(&output.stderr);

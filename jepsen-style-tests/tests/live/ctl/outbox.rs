@@ -5,10 +5,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use holdfast_client::outbox::{DeadLetter, Outbox, OutboxOptions, OutboxStats};
-use holdfast_client::{Client, Options, Put};
+use holdfast_client::{Client, Put};
+use holdfast_jepsen::testbed::process::{command, holdfastctl_bin};
 
-use crate::cluster::Cluster;
-use crate::command::command;
+use crate::cluster::start_holdfast;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -28,8 +28,8 @@ fn assert_prints(ctl: &mut Command, expected: &str) {
 
 #[tokio::test]
 async fn dead_letter_holds_up_its_keys_until_retried_or_dropped() {
-    let Some(cluster) = Cluster::start_holdfast(1).await else { return };
-    let (dir, client) = (tempfile::tempdir().expect("a folder"), cluster.client(Options::default()));
+    let Some(cluster) = start_holdfast(1).await else { return };
+    let (dir, client) = (tempfile::tempdir().expect("a folder"), cluster.client());
     let outbox = open(dir.path(), &client).await;
     let retried = outbox.enqueue(Put::new("a", "").lease(7)).await.expect("enqueued");
     let dropped = outbox.enqueue(Put::new("b", "").lease(8)).await.expect("enqueued");
@@ -42,7 +42,7 @@ async fn dead_letter_holds_up_its_keys_until_retried_or_dropped() {
     assert_eq!((version(&client, "a").await, version(&client, "c").await), (0, 1));
 
     let ctl = |words: &str| {
-        let mut ctl = command(env!("CARGO_BIN_EXE_holdfastctl").as_ref());
+        let mut ctl = command(&holdfastctl_bin());
         ctl.args(["outbox", "--dir"]).arg(dir.path()).args(words.split(' '));
         ctl
     };

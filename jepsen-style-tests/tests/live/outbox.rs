@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use holdfast_client::outbox::{Outbox, OutboxOptions, OutboxStats};
 use holdfast_client::{Channel, Client, Connector, Delete, Options, Put, Switch, TcpConnector, Tenant, Txn};
+use holdfast_jepsen::testbed::process::ProcessCluster;
 use tonic::Status;
 use tower::ServiceExt;
 
-use crate::cluster::Cluster;
+use crate::cluster::start_holdfast;
 use crate::examples::example;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -38,7 +39,7 @@ impl Connector for LostResponses {
     }
 }
 
-fn lossy_client(cluster: &Cluster) -> Client {
+fn lossy_client(cluster: &ProcessCluster) -> Client {
     let connector = Arc::new(LostResponses(TcpConnector::new(Options::default())));
     Client::with_connector(cluster.endpoints(), Options::default(), connector).expect("options")
 }
@@ -62,8 +63,8 @@ async fn wait_until(what: &str, is_reached: impl AsyncFn() -> bool) {
 
 #[tokio::test]
 async fn write_with_lost_response_is_executed_once_across_restarts() {
-    let Some(cluster) = Cluster::start_holdfast(1).await else { return };
-    let (dir, client) = (tempfile::tempdir().expect("a folder"), cluster.client(Options::default()));
+    let Some(cluster) = start_holdfast(1).await else { return };
+    let (dir, client) = (tempfile::tempdir().expect("a folder"), cluster.client());
     let outbox = open(dir.path(), &lossy_client(&cluster)).await;
     outbox.enqueue(Put::new("k", "first")).await.expect("enqueued");
     outbox.enqueue(Txn::new().then(Put::new("k", "second"))).await.expect("enqueued");
@@ -81,7 +82,7 @@ async fn write_with_lost_response_is_executed_once_across_restarts() {
 #[tokio::test]
 async fn sent_mark_that_the_disk_has_lost_is_written_again() {
     const MARK_OFFSET: u64 = 4;
-    let Some(cluster) = Cluster::start_holdfast(1).await else { return };
+    let Some(cluster) = start_holdfast(1).await else { return };
     let dir = tempfile::tempdir().expect("a folder");
     let outbox = open(dir.path(), &lossy_client(&cluster)).await;
     let id = outbox.enqueue(Put::new("k", "")).await.expect("enqueued");
@@ -96,14 +97,14 @@ async fn sent_mark_that_the_disk_has_lost_is_written_again() {
 
 #[tokio::test]
 async fn killed_application_loses_and_repeats_no_write() {
-    let Some(cluster) = Cluster::start_holdfast(1).await else { return };
+    let Some(cluster) = start_holdfast(1).await else { return };
     let dir = tempfile::tempdir().expect("a folder");
     let application = || {
         let mut application = example("outbox");
-        application.arg(&cluster.endpoints()[0]).arg(dir.path());
+        application.arg(cluster.endpoint(0)).arg(dir.path());
         application
     };
-    let client = cluster.client(Options::default());
+    let client = cluster.client();
     let delivered = async || client.get("orders/").prefix().count_only().await.expect("read").count;
     let mut acknowledged = Vec::new();
     for round in 0..20 {
@@ -133,8 +134,8 @@ async fn killed_application_loses_and_repeats_no_write() {
 
 #[tokio::test]
 async fn writes_of_switched_off_tenant_wait_and_keep_their_order() {
-    let Some(cluster) = Cluster::start_holdfast(1).await else { return };
-    let (dir, client) = (tempfile::tempdir().expect("a folder"), cluster.client(Options::default()));
+    let Some(cluster) = start_holdfast(1).await else { return };
+    let (dir, client) = (tempfile::tempdir().expect("a folder"), cluster.client());
     let switch = Switch::Tenant(Tenant::Prefix("t/".into()));
     client.switch_off(switch.clone(), "ann", "test").await.expect("off");
     let options = OutboxOptions { in_flight_max: 2, ..OutboxOptions::default() };

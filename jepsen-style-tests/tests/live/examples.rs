@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use holdfast_client::{Access, Options, PermittedKeys};
+use holdfast_client::{Access, PermittedKeys};
+use holdfast_jepsen::testbed::process::command;
 
-use crate::cluster::{Cluster, built};
-use crate::command::command;
+use crate::cluster::{addresses, start_holdfast, start_with_tls};
 
 /// The examples whose only argument is the endpoints, and a part of their output.
 const SIMPLE: [(&str, &str); 8] = [
@@ -21,10 +21,11 @@ const SIMPLE: [(&str, &str); 8] = [
     ("bulk_load", "loaded 10000 keys"),
 ];
 
-/// `cargo test` and `cargo nextest run` build the examples, unless they are limited to one test target.
+/// `cargo test` and `cargo nextest run` build the examples, unless they are limited to one package or test target.
 pub fn example(name: &str) -> Command {
-    let program = built(&format!("examples/{name}"));
-    command(&program.expect("example not built; run `cargo build -p holdfast-client --examples`"))
+    let program = Path::new(env!("CARGO_BIN_EXE_jepsen")).with_file_name("examples").join(name);
+    assert!(program.is_file(), "example not built: {name}; run `cargo build --workspace --examples`");
+    command(&program)
 }
 
 fn assert_prints(example: &mut Command, expected: &str) {
@@ -35,7 +36,7 @@ fn assert_prints(example: &mut Command, expected: &str) {
 
 #[test]
 fn every_example_has_a_test() {
-    let files = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("examples")).expect("listed");
+    let files = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../client/examples")).expect("listed");
     let names = files.map(|file| file.expect("listed").file_name().to_string_lossy().into_owned());
     let found: BTreeSet<String> = names.filter_map(|name| name.strip_suffix(".rs").map(str::to_owned)).collect();
     let tested = SIMPLE.iter().map(|(name, _)| *name).chain(["outbox", "tls_login"]);
@@ -44,20 +45,22 @@ fn every_example_has_a_test() {
 
 #[tokio::test]
 async fn examples_print_their_results() {
-    let Some(cluster) = Cluster::start_holdfast(3).await else { return };
-    let endpoints = cluster.endpoints().join(",");
+    let Some(cluster) = start_holdfast(3).await else { return };
+    let endpoints = addresses(&cluster).join(",");
     for (name, expected) in SIMPLE {
         assert_prints(example(name).arg(&endpoints), expected);
     }
     let dir = tempfile::tempdir().expect("a folder");
     assert_prints(example("outbox").arg(&endpoints).arg(dir.path()).arg("17"), "holdfast_outbox_size_bytes 0");
-    assert_eq!(cluster.client(Options::default()).get("orders/17").await.expect("read").count, 1);
+    assert_eq!(cluster.client().get("orders/17").await.expect("read").count, 1);
 }
 
 #[tokio::test]
 async fn tls_example_has_the_permissions_of_its_user() {
-    let cluster = Cluster::start_with_tls(1).await;
-    let client = cluster.client(Options::default());
+    let folder = tempfile::tempdir().expect("a folder");
+    let certificate = folder.path().join("server.pem");
+    let cluster = start_with_tls(&certificate).await;
+    let client = cluster.client();
     client.user_add("root", Some("root")).await.expect("added");
     client.user_grant_role("root", "root").await.expect("granted");
     client.user_add("ann", Some("secret")).await.expect("added");
@@ -67,6 +70,6 @@ async fn tls_example_has_the_permissions_of_its_user() {
     client.auth_enable().await.expect("enabled");
 
     let mut login = example("tls_login");
-    login.arg(&cluster.endpoints()[0]).arg(cluster.certificate()).arg("ann").env("APP_PASSWORD", "secret");
+    login.arg(cluster.endpoint(0)).arg(&certificate).arg("ann").env("APP_PASSWORD", "secret");
     assert_prints(&mut login, "users/ann/greeting: written\nadmin/greeting: not permitted");
 }

@@ -4,9 +4,9 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Stdio};
 
 use holdfast_client::{Client, Login, Options};
+use holdfast_jepsen::testbed::process::{ProcessCluster, command, holdfastctl_bin};
 
-use crate::cluster::Cluster;
-use crate::command::command;
+use crate::cluster::{addresses, start_holdfast};
 
 const COMMANDS: &str = include_str!("commands.txt");
 const ROOT: &str = "root:secret";
@@ -40,7 +40,7 @@ impl<'a> Row<'a> {
 
 fn start(endpoints: &str, words: &str, input: &str) -> Child {
     let login: &[&str] = if words.starts_with("--user=") { &[] } else { &["--user", ROOT] };
-    let mut child = command(env!("CARGO_BIN_EXE_holdfastctl").as_ref())
+    let mut child = command(&holdfastctl_bin())
         .args(["--endpoints", endpoints, "--command-timeout", "20s"])
         .args(login)
         .args(words.split(' '))
@@ -76,7 +76,7 @@ fn id_in(output: &str) -> String {
 }
 
 /// The ID of a follower.
-async fn follower(cluster: &Cluster) -> String {
+async fn follower(cluster: &ProcessCluster) -> String {
     let login = Login { user: "root".into(), password: "secret".into() };
     let client = Client::connect(cluster.endpoints(), Options { login: Some(login), ..Options::default() });
     let client = client.expect("options");
@@ -88,7 +88,7 @@ async fn follower(cluster: &Cluster) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_command_works_with_authentication_on() {
-    let Some(cluster) = Cluster::start_holdfast(3).await else { return };
+    let Some(cluster) = start_holdfast(3).await else { return };
     let folder = tempfile::tempdir().expect("a folder");
     let (mut lease, mut learner) = (String::new(), String::new());
     for line in COMMANDS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -99,7 +99,7 @@ async fn every_command_works_with_authentication_on() {
             words = words.replace("{follower}", &follower(&cluster).await);
         }
         // A snapshot is taken from one member.
-        let endpoints = cluster.endpoints();
+        let endpoints = addresses(&cluster);
         let endpoints = if words.starts_with("snapshot") { endpoints[0].clone() } else { endpoints.join(",") };
         let output = tokio::task::block_in_place(|| run(&endpoints, &words, &row));
         match words.split(' ').take(2).collect::<Vec<_>>().as_slice() {
