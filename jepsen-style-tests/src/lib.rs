@@ -18,6 +18,7 @@
 //!   bin/jepsen      `jepsen check`, `run`, `failover`, `corruption` and `soak`
 //!   tests/process   tests with real processes, one module for each subject
 //!   tests/live      the Rust client and holdfastctl, against real servers
+//!   tests/gateway   the JSON gateway of a node, compared with answers of etcd
 //!   tests/sim       campaigns and scenarios in the simulator
 //! ```
 //!

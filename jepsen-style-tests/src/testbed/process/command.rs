@@ -1,4 +1,4 @@
-//! Starts programs without inherited settings. Tests of the other crates include this file by its path.
+//! Starts programs without inherited settings.
 
 use std::path::Path;
 use std::process::Command;

@@ -15,6 +15,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use holdfast_jepsen::testbed::process::{JoinMode, ProcessCluster, ProcessClusterSpec, named_by};
+
 use crate::compare::{is_like, normal};
 use crate::server;
 use crate::web::{Lines, Web};
@@ -90,7 +92,9 @@ impl Session<'_> {
         }
         let answer = self.web.request(method, path, &headers, body).await;
         let end = if answer.body.is_empty() || answer.body.ends_with('\n') { "" } else { "\n" };
-        normal(&format!("{} {}\n{}{end}", answer.status, answer.content_type, answer.body))
+        // A server in another process has a loopback address of its own.
+        let body = answer.body.replace(&self.web.address.ip().to_string(), "127.0.0.1");
+        normal(&format!("{} {}\n{body}{end}", answer.status, answer.content_type))
     }
 }
 
@@ -134,10 +138,12 @@ async fn gateway_responses_match_etcd() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "checks the scripts themselves, and needs an etcd 3.5"]
 async fn etcd_responses_match_scripts() {
-    let binary = std::env::var_os("HOLDFAST_GATEWAY_ETCD").expect("HOLDFAST_GATEWAY_ETCD is the path of an etcd");
+    let binary = named_by("HOLDFAST_GATEWAY_ETCD").expect("HOLDFAST_GATEWAY_ETCD is the path of an etcd");
+    let spec = ProcessClusterSpec::etcd(1).program(binary);
     for (path, steps) in scripts() {
-        let etcd = server::start_etcd(Path::new(&binary)).await;
-        let answers = answers(&etcd.web, &steps).await;
+        let etcd = ProcessCluster::start_with(&spec, use_default_name).await;
+        let address = etcd.endpoint(0).trim_start_matches("http://").parse().unwrap();
+        let answers = answers(&Web { address }, &steps).await;
         if std::env::var_os("HOLDFAST_GATEWAY_RECORD").is_some() {
             std::fs::write(&path, written(&steps, &answers)).unwrap();
             println!("wrote {}", path.display());
@@ -146,6 +152,13 @@ async fn etcd_responses_match_scripts() {
         let found = differences(&steps, &answers);
         assert!(found.is_empty(), "{}: {} differ\n{}", path.display(), found.len(), found.join("\n"));
     }
+}
+
+/// The scripts have the name that a server has without `--name`.
+fn use_default_name(cluster: &mut ProcessCluster) {
+    let initial_cluster = format!("default={}", cluster.peer_url(0));
+    cluster.set_role(0, JoinMode::InitialMember, &initial_cluster);
+    cluster.add_flag(0, "--name=default");
 }
 
 /// The script with new answers. An expected answer with `<any>` is kept if it still matches.

@@ -1,9 +1,7 @@
-//! Servers under test: a node in this process, or an etcd process. Each has its own folder and free ports.
+//! A node in this process, with its own folder and free ports.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::path::Path;
-use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,7 +12,6 @@ use holdfast_store::storage::Store;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
-use crate::command::command;
 use crate::web::Web;
 
 /// How long a server may take until it answers.
@@ -23,7 +20,6 @@ const START_LIMIT: Duration = Duration::from_secs(30);
 /// Otherwise the node's last thread closes RocksDB while the process exits and frees RocksDB's globals, which aborts.
 static KEPT_OPEN: Mutex<Vec<Arc<Store>>> = Mutex::new(Vec::new());
 
-/// A node in this process.
 pub struct Server {
     pub node: Node,
     pub web: Web,
@@ -54,40 +50,6 @@ pub async fn start_unready(more: &[(&'static str, &str)]) -> Server {
     KEPT_OPEN.lock().push(Arc::clone(node.member().store()));
     let address = node.client_addresses()[0];
     Server { node, web: Web { address }, _folder: folder }
-}
-
-/// A real etcd, killed on drop.
-pub struct Etcd {
-    pub web: Web,
-    child: Child,
-    _folder: TempDir,
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        let _ended = self.child.kill();
-        let _reaped = self.child.wait();
-    }
-}
-
-pub async fn start_etcd(binary: &Path) -> Etcd {
-    let folder = tempfile::tempdir().unwrap();
-    let (client, peer) = (free_address(), free_address());
-    let child = command(binary)
-        .arg(format!("--data-dir={}", folder.path().join("data").display()))
-        .arg(format!("--listen-client-urls=http://{client}"))
-        .arg(format!("--advertise-client-urls=http://{client}"))
-        .arg(format!("--listen-peer-urls=http://{peer}"))
-        .arg(format!("--initial-advertise-peer-urls=http://{peer}"))
-        .arg(format!("--initial-cluster=default=http://{peer}"))
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    let etcd = Etcd { web: Web { address: client }, child, _folder: folder };
-    wait_well(&etcd.web, "/health").await;
-    etcd
 }
 
 /// Leaves the port in TIME_WAIT: a server can bind it, but the kernel does not hand it out again.

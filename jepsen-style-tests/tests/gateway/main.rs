@@ -12,11 +12,7 @@
 //! `HOLDFAST_GATEWAY_ETCD=<binary>`; `HOLDFAST_GATEWAY_RECORD=1` also writes its answers into the scripts.
 
 #![cfg(not(madsim))]
-// The banned functions are only banned in the node; this is a client.
-#![allow(clippy::disallowed_methods)]
 
-#[path = "../../../jepsen-style-tests/src/testbed/process/command.rs"]
-mod command;
 mod compare;
 mod health;
 mod paths;
