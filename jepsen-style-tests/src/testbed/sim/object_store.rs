@@ -31,6 +31,8 @@ pub struct StoreFaults {
     pub is_throttling: bool,
     /// Younger objects can be neither deleted nor overwritten.
     pub lock: Duration,
+    /// The credentials allow no change.
+    pub is_read_only: bool,
 }
 
 impl StoreFaults {
@@ -42,6 +44,7 @@ impl StoreFaults {
         old_listings: 0.0,
         is_throttling: false,
         lock: Duration::ZERO,
+        is_read_only: false,
     };
 
     /// From none to many, but most calls succeed.
@@ -50,7 +53,15 @@ impl StoreFaults {
         let delay_max = Duration::from_millis([5, 200, 2000][thread_rng().gen_range(0..3)]);
         let lock = Duration::from_secs([0, 0, 20][thread_rng().gen_range(0..3)]);
         let is_throttling = thread_rng().gen_bool(0.5);
-        Self { delay_max, failed: rate(), lost_answers: rate(), old_listings: rate(), is_throttling, lock }
+        Self {
+            delay_max,
+            failed: rate(),
+            lost_answers: rate(),
+            old_listings: rate(),
+            is_throttling,
+            lock,
+            is_read_only: false,
+        }
     }
 }
 
@@ -84,6 +95,9 @@ struct Bucket {
 impl Bucket {
     /// Deletes the object if there is no `data`.
     fn change(&self, key: &str, data: Option<Bytes>, mode: PutMode, faults: StoreFaults) -> Result<(), StoreError> {
+        if faults.is_read_only {
+            return Err(StoreError::Failed("403 AccessDenied".to_owned()));
+        }
         let (mut current, mut versions) = (self.current.objects.lock(), self.versions.lock());
         let newest = versions.get(key).and_then(|versions| versions.last()).filter(|_| current.contains_key(key));
         match newest.map(|version| version.written_at.elapsed()) {

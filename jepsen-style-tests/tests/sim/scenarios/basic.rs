@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_base::env::CrashPolicy;
 use holdfast_base::rt;
+use holdfast_base::types::ScrubLimits;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
 use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest};
@@ -16,6 +17,28 @@ use crate::under_many_seeds;
 
 /// Keys and values.
 pub(super) type Acked = Vec<(Bytes, Bytes)>;
+
+/// For behaviour that does not depend on other members.
+pub(super) fn one_member() -> ClusterOptions {
+    ClusterOptions { zones: vec!["a".to_owned()], scrub: ScrubLimits::default(), ..ClusterOptions::default() }
+}
+
+/// Waits until three members have written their own first entries. Returns the leader and a follower.
+pub(super) async fn wait_calm(cluster: &SimCluster) -> (NodeIndex, NodeIndex) {
+    madsim::time::sleep(Duration::from_secs(3)).await;
+    let leader = cluster.wait_leader(None).await;
+    (leader, (leader + 1) % 3)
+}
+
+/// The log lines of one node, each from its message on.
+pub(super) fn log_of(cluster: &SimCluster, trace: &Trace, node: NodeIndex) -> Vec<String> {
+    let machine = cluster.machine_id(node).to_string();
+    let message = |line: &String| match line.split_whitespace().collect::<Vec<_>>().as_slice() {
+        [_time, author, _level, message @ ..] if *author == machine.as_str() => Some(message.join(" ")),
+        _ => None,
+    };
+    trace.lines().iter().filter_map(message).collect()
+}
 
 /// Tries the nodes in turn, except `not`.
 pub(super) async fn put_until_acked(cluster: &SimCluster, not: Option<NodeIndex>, number: usize, acked: &mut Acked) {

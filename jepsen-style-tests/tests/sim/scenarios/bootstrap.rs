@@ -8,7 +8,7 @@ use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
 use madsim::rand::{Rng, thread_rng};
 
-use super::basic::{Acked, check_everything, put_many, put_without};
+use super::basic::{Acked, check_everything, log_of, put_many, put_without};
 use crate::under_many_seeds;
 
 /// After this time an event is considered not to happen.
@@ -64,9 +64,13 @@ pub async fn lost_initial_member(trace: Trace) {
     cluster.crash(lost, CrashPolicy::LoseUnsynced);
     empty_disk(&cluster, lost);
     trace.log(format!("n{} has lost its disk", lost + 1));
+    let lines_before = log_of(&cluster, &trace, lost).len();
     cluster.restart(lost);
     madsim::time::sleep(A_WHILE).await;
     assert!(cluster.server(lost).is_none(), "it bootstrapped the cluster again, alone");
+    assert!(!cluster.is_stopped(lost), "it does not wait for the others");
+    let log = log_of(&cluster, &trace, lost).split_off(lines_before);
+    assert!(log.iter().any(|line| line.starts_with("waiting for bootstrap quorum")), "{log:#?}");
 
     cluster.restart(behind);
     madsim::time::sleep(A_WHILE).await;
@@ -79,6 +83,7 @@ pub async fn lost_initial_member(trace: Trace) {
     madsim::time::sleep(A_WHILE).await;
     let rejected = cluster.take_halted(lost).expect("it is rejected");
     assert!(rejected.contains("has already been bootstrapped"), "{rejected}");
+    put_without(&cluster, lost, 40..45, &mut acked).await;
     for (key, value) in &acked {
         let read = super::basic::read(&cluster, behind, key.clone()).await;
         assert_eq!(read, Some(Some(value.clone())), "acknowledged write lost: {key:?}");

@@ -12,7 +12,7 @@ use holdfast_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
 use madsim::net::NetSim;
 use madsim::time::{sleep, timeout};
 
-use super::basic::{Acked, check_everything, put_many, put_without};
+use super::basic::{Acked, check_everything, log_of, put_many, put_without};
 use super::changes::wait_for;
 use crate::under_many_seeds;
 
@@ -297,6 +297,23 @@ pub async fn returning_follower(trace: Trace) {
     check_everything(&cluster, &trace, &acked).await;
 }
 
+/// A member that has logged the outage of a peer as the leader also logs its end as a follower.
+async fn peer_returns_to_former_leader(trace: Trace) {
+    let (cluster, leader, [next, killed]) = start(&trace, &mut Acked::new()).await;
+    let peer = format!("peer_id={}", cluster.server(killed).expect("it runs").member().member_id());
+    let expect_last_line = async |message: &str| {
+        sleep(3 * ELECTIONS_TIME).await;
+        let mut log = log_of(&cluster, &trace, leader);
+        log.retain(|line| line.contains(&peer) && line.contains("reachable event="));
+        assert!(log.last().is_some_and(|line| line.starts_with(message)), "{log:#?}");
+    };
+    cluster.kill(killed);
+    expect_last_line("peer unreachable").await;
+    cluster.move_leader(leader, next).await.expect("a transfer");
+    cluster.restart(killed);
+    expect_last_line("peer reachable").await;
+}
+
 #[test]
 fn deaf_leader_under_many_seeds() {
     under_many_seeds(deaf_leader);
@@ -347,4 +364,9 @@ fn lost_transfer_under_many_seeds() {
 #[test]
 fn returning_follower_under_many_seeds() {
     under_many_seeds(returning_follower);
+}
+
+#[test]
+fn peer_returns_to_former_leader_under_many_seeds() {
+    under_many_seeds(peer_returns_to_former_leader);
 }

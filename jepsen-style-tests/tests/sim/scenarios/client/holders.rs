@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_client::{Client, Lock, Options};
+use holdfast_client::{Lock, Options};
 use holdfast_jepsen::testbed::sim::{self, ActiveMutant, SimCluster, Trace};
 use madsim::net::NetSim;
 use madsim::rand::{Rng, thread_rng};
@@ -16,7 +16,7 @@ use madsim::task::NodeId;
 use madsim::time::{Instant, sleep};
 use parking_lot::Mutex;
 
-use super::{SimConnector, start};
+use super::{connect, start};
 use crate::{SCENARIO_TIMEOUT, number, under_many_seeds};
 
 const WORKERS: u8 = 3;
@@ -58,8 +58,7 @@ struct Workshop {
 async fn work(worker: usize, members: usize, count_from: CountFrom, workshop: Arc<Mutex<Workshop>>) {
     // So that a slow renewal is not given up.
     let options = Options { read_attempt_timeout: TTL / 3, ..Options::default() };
-    let addresses = (0..members).map(|index| index.to_string());
-    let client = Client::with_connector(addresses, options, Arc::new(SimConnector)).expect("valid options");
+    let client = connect(0..members, options);
     if count_from == CountFrom::Response {
         client.count_leases_from_response();
     }

@@ -1,6 +1,8 @@
 //! Scenarios of the Rust client against simulated members.
 
 mod holders;
+mod paused;
+mod policy;
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -8,7 +10,8 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use holdfast_base::rt::{self, nemesis};
-use holdfast_client::{Channel, Client, Connector, Limit, Options, Tenant};
+use holdfast_client::{Channel, Client, Connector, Error, Limit, Options, Tenant};
+use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{self, ActiveMutant, SimCluster, Trace};
 use madsim::net::NetSim;
 use madsim::rand::{Rng, thread_rng};
@@ -39,13 +42,38 @@ impl Connector for SimConnector {
 }
 
 pub fn client_of(cluster: &SimCluster, request_timeout: Duration) -> Client {
-    let addresses = (0..cluster.len()).map(|index| index.to_string());
-    let options = Options { request_timeout, ..Options::default() };
+    connect(0..cluster.len(), Options { request_timeout, ..Options::default() })
+}
+
+/// Calls only this node, and gives one attempt all the time.
+pub fn client_at(node: NodeIndex, timeout: Duration) -> Client {
+    connect([node], Options { request_timeout: timeout, read_attempt_timeout: timeout, ..Options::default() })
+}
+
+pub fn connect(nodes: impl IntoIterator<Item = NodeIndex>, options: Options) -> Client {
+    let addresses = nodes.into_iter().map(|node| node.to_string());
     Client::with_connector(addresses, options, Arc::new(SimConnector)).expect("valid options")
 }
 
 pub async fn on_client<T: Send + 'static>(cluster: &SimCluster, call: impl Future<Output = T> + Send + 'static) -> T {
     cluster.client().spawn(call).await.expect("the client runs")
+}
+
+/// Runs the rest of a scenario on the clients' machine, from where it can call the nodes. No node may halt.
+pub async fn as_client(cluster: SimCluster, test: impl AsyncFnOnce(&SimCluster) + Send + 'static) {
+    let cluster = Arc::new(cluster);
+    let inside = Arc::clone(&cluster);
+    let run = move || async move { test(&inside).await };
+    // A local task, so that the test need not be `Send`.
+    on_client(&cluster, async move { madsim::task::spawn_local(run()).await }).await.expect("the client runs");
+    assert_eq!((0..cluster.len()).find_map(|node| cluster.take_halted(node)), None, "node halted");
+    cluster.end().await;
+}
+
+#[track_caller]
+pub fn assert_rejected<T>(result: Result<T, Error>, text: &str) {
+    let error = result.map(drop).expect_err("a rejection").to_string();
+    assert!(error.contains(text), "no {text:?} in the error: {error}");
 }
 
 #[track_caller]

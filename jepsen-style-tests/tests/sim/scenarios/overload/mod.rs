@@ -1,5 +1,6 @@
 //! Scenarios of repeated writes, late writes, and renewals beside slow ones.
 
+mod deletions;
 pub mod floods;
 pub mod policy;
 
@@ -13,6 +14,7 @@ use holdfast_base::types::FeatureLevel;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{self, ActiveMutant, ClusterOptions, SimCluster, Trace};
 use holdfast_node::net;
+use holdfast_node::node::settings::Settings;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse,
@@ -53,7 +55,17 @@ pub(super) async fn start(trace: &Trace) -> SimCluster {
 
 /// Returns when the cluster uses all features.
 pub(super) async fn start_with(options: &ClusterOptions, trace: &Trace) -> SimCluster {
+    start_changed(options, trace, |_| {}).await
+}
+
+/// Like [`start_with`], for settings that the options lack.
+pub(super) async fn start_changed(
+    options: &ClusterOptions,
+    trace: &Trace,
+    change: impl Fn(&mut Settings),
+) -> SimCluster {
     let cluster = SimCluster::start(options, trace.clone());
+    (0..cluster.len()).for_each(|node| cluster.change_settings(node, &change));
     let level = |node| cluster.server(node)?.member().feature_level().ok();
     while (0..cluster.len()).any(|node| level(node) != Some(FeatureLevel::SUPPORTED)) {
         sleep(Duration::from_millis(50)).await;

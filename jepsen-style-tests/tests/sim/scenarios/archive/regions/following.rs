@@ -18,8 +18,8 @@ use madsim::rand::{Rng as _, thread_rng};
 use madsim::time::{Instant, sleep, timeout};
 
 use super::{
-    EAST, PREFIX, WEST, count_keys, enable_auth, follow, key, put_keys, root, run, switch, two_clusters, violations_of,
-    wait_equal, wait_status,
+    EAST, PREFIX, WEST, count_keys, enable_auth, follow, key, put_keys, root, run, single_members, switch,
+    two_clusters, violations_of, wait_equal, wait_status,
 };
 use crate::scenarios::changes::wait_within;
 use crate::{SCENARIO_TIMEOUT, number, under_many_seeds, under_many_seeds_for};
@@ -60,6 +60,24 @@ pub async fn store_outage(trace: Trace, outage: Duration) {
         wait_equal(regions, &[EAST, WEST]).await;
         let is_current = |lag_ms| Duration::from_millis(lag_ms) < IDLE_LAG_MAX;
         wait_status(&west, "no lag", |status| status.problem.is_empty() && is_current(status.lag_ms)).await;
+    })
+    .await;
+}
+
+/// A secondary that may only read its primary's store follows, and warns that the primary does not know of it.
+async fn read_only_store(trace: Trace) {
+    run(trace, single_members::<2>(), async |regions| {
+        let store = regions.cluster(WEST).object_store_of(EAST);
+        store.set_faults(StoreFaults { is_read_only: true, ..StoreFaults::default() });
+        let (east, west) = follow(regions).await;
+        let is_warning = |text: &String| text.contains("reports to the primary fail");
+        wait_status(&west, "a warning", |status| status.warnings.iter().any(is_warning)).await;
+        wait_equal(regions, &[EAST, WEST]).await;
+
+        store.set_faults(StoreFaults::default());
+        let status = wait_status(&east, "a report", |status| !status.secondaries.is_empty()).await;
+        assert_eq!(status.secondaries[0].cluster.as_ref().expect("its cluster").name, WEST.to_string());
+        wait_status(&west, "the end of the warning", |status| status.warnings.is_empty()).await;
     })
     .await;
 }
@@ -289,4 +307,9 @@ fn repaired_secondary_under_many_seeds() {
 #[test]
 fn differing_secondary_under_many_seeds() {
     under_many_seeds(differing_secondary);
+}
+
+#[test]
+fn read_only_store_under_many_seeds() {
+    under_many_seeds(read_only_store);
 }

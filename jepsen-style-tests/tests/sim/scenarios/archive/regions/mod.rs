@@ -4,15 +4,18 @@ mod cost;
 pub mod following;
 pub mod migration;
 pub mod promotion;
+mod switchover;
 
 use std::ops::Range;
 use std::time::Duration;
 
-use holdfast_client::{Client, Error, Login, Switchover};
+use holdfast_client::{Client, Error, Login, LostWritesEvent, Switchover};
 use holdfast_jepsen::nemesis::{FaultPlan, Scope};
 use holdfast_jepsen::report::Violation;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, Region, Regions, Trace, eventually};
-use holdfast_proto::v1::ReplicationStatus;
+use holdfast_proto::v1::{LostWrite, ReplicationStatus};
+
+use crate::scenarios::basic::one_member;
 
 /// The first primary.
 const EAST: Region = Region(0);
@@ -56,6 +59,11 @@ fn without_faults(options: ClusterOptions) -> (FaultPlan, ClusterOptions) {
 
 fn two_clusters() -> [ClusterOptions; 2] {
     Default::default()
+}
+
+/// For behaviour that does not depend on the members within a cluster.
+fn single_members<const N: usize>() -> [ClusterOptions; N] {
+    std::array::from_fn(|_| one_member())
 }
 
 fn root() -> Login {
@@ -104,4 +112,19 @@ async fn wait_status(client: &Client, what: &str, is_so: impl Fn(&ReplicationSta
 async fn switch(from: &Client, to: &Client) {
     let switched = Switchover::new(from, to).run(|_| {}).await.unwrap_or_else(|error| panic!("{error}"));
     assert!(switched.is_reversed(), "the old primary does not follow: {switched:?}");
+}
+
+/// Waits until the list is complete.
+async fn lost_writes(primary: &Client) -> Vec<LostWrite> {
+    let list = async || {
+        let mut writes = Vec::new();
+        let collect = |event| {
+            if let LostWritesEvent::Write(write) = event {
+                writes.push(write);
+            }
+        };
+        let summary = primary.lost_writes(collect).await;
+        if summary.as_ref().is_ok_and(|summary| summary.is_complete) { Ok(writes) } else { Err(format!("{summary:?}")) }
+    };
+    eventually(list).await.unwrap_or_else(|last| panic!("the list of lost writes stays incomplete: {last}"))
 }

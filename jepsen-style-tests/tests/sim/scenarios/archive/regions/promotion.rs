@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_base::rt;
 use holdfast_base::types::MemberRole;
-use holdfast_client::{AttachedKeys, LostWritesEvent, Switchover, SwitchoverError};
+use holdfast_client::{Access, AttachedKeys, Login, PermittedKeys, Switch, Switchover, SwitchoverError};
 use holdfast_jepsen::testbed::sim::{ClusterOptions, Region, StoreFaults, Trace};
 use holdfast_proto::v1::lost_write::Kind;
 use holdfast_proto::v1::promote_request::Force;
@@ -13,9 +13,10 @@ use madsim::rand::{Rng as _, thread_rng};
 use madsim::time::sleep;
 
 use super::{
-    EAST, PREFIX, WEST, count_keys, enable_auth, follow, key, put_keys, root, run, switch, two_clusters, wait_equal,
-    wait_status,
+    EAST, PREFIX, WEST, count_keys, enable_auth, follow, key, lost_writes, put_keys, root, run, single_members, switch,
+    two_clusters, wait_equal, wait_status,
 };
+use crate::scenarios::client::assert_rejected;
 use crate::under_many_seeds;
 
 /// Both clusters have a witness and authentication. A client with the endpoints of both keeps its lock, and writes,
@@ -53,6 +54,9 @@ pub async fn long_demotion(trace: Trace) {
             sleep(TTL / 2).await;
             let epoch = switchover.demote(|_| {}).await.expect("a demotion").epoch;
             sleep(TTL * 2).await;
+            for client in [&east, &west] {
+                assert_eq!(count_keys(client).await.expect("a read"), 1, "the lease has ended without a primary");
+            }
             let primary = if goes_back {
                 west.decline_promotion(epoch).await.expect("a decline");
                 west.promote(epoch).await.expect_err("a promotion after a decline");
@@ -68,6 +72,7 @@ pub async fn long_demotion(trace: Trace) {
             assert!(left > 0, "the lease has ended early");
             sleep(TTL / 2).await;
             assert_eq!(primary.get(key(0)).await.expect("a read").count, 0, "the lease does not end");
+            assert_eq!(primary.leases().await.expect("a list").leases, []);
         }
         wait_equal(regions, &[EAST, WEST]).await;
     })
@@ -102,14 +107,7 @@ pub async fn delayed_secondary(trace: Trace) {
         assert_eq!(west.get(PREFIX).prefix().await.expect("a linearizable read").count, 20);
         wait_status(&east, "the end of the old primary", |status| status.role() == Role::Superseded).await;
         east.put(key(98), "").await.expect_err("a write to a superseded cluster");
-        sleep(Duration::from_secs(10)).await;
-        let mut kinds = Vec::new();
-        let summary = west.lost_writes(|event| {
-            if let LostWritesEvent::Write(write) = event {
-                kinds.push(write.kind());
-            }
-        });
-        assert!(summary.await.expect("a list").is_complete);
+        let kinds: Vec<_> = lost_writes(&west).await.iter().map(|write| write.kind()).collect();
         assert_eq!(kinds, [&[Kind::Delete; 20][..], &[Kind::Other, Kind::Put]].concat());
 
         regions.init_secondary(NEW_EAST, WEST, Duration::ZERO).await;
@@ -153,6 +151,63 @@ pub async fn switch_overtakes_mark(trace: Trace) {
     .await;
 }
 
+/// Permissions hold on a secondary, and after both kinds of promotion. The list of lost writes names their user.
+async fn users_across_promotions(trace: Trace) {
+    const DENIED: &str = "permission denied";
+    run(trace, single_members::<2>(), async |regions| {
+        let (east, west) = follow(regions).await;
+        let login = Login { user: "alice".to_owned(), password: "secret".to_owned() };
+        east.user_add("alice", Some(&login.password)).await.expect("a user");
+        east.role_add("app").await.expect("a role");
+        east.role_grant_permission("app", Access::Readwrite, PermittedKeys::prefix(PREFIX)).await.expect("a grant");
+        east.user_grant_role("alice", "app").await.expect("a grant");
+        put_keys(&east, 0..1).await;
+        enable_auth(&east).await;
+        wait_equal(regions, &[EAST, WEST]).await;
+        let as_root = |region| regions.client(&[region], Some(root()));
+        let as_alice = |region| regions.client(&[region], Some(login.clone()));
+        assert_rejected(count_keys(&west).await, "user name is empty");
+        assert_eq!(count_keys(&as_alice(WEST)).await.expect("a read"), 1);
+        assert_rejected(as_alice(WEST).promote_by_force(0, Force::default()).await, DENIED);
+
+        for (from, to) in [(EAST, WEST), (WEST, EAST)] {
+            switch(&as_root(from), &as_root(to)).await;
+            put_keys(&as_alice(to), 1..2).await;
+            assert_rejected(as_alice(to).put("other", "").await, DENIED);
+        }
+        wait_equal(regions, &[EAST, WEST]).await;
+
+        regions.set_store_faults(EAST, StoreFaults::AWAY);
+        put_keys(&as_alice(EAST), 2..3).await;
+        regions.cluster(EAST).kill(0);
+        regions.set_store_faults(EAST, StoreFaults::default());
+        as_root(WEST).promote_by_force(2, Force::default()).await.expect("a forced promotion");
+        put_keys(&as_alice(WEST), 3..4).await;
+        regions.cluster(EAST).restart(0);
+        let lost = lost_writes(&as_root(WEST)).await;
+        assert!(lost.iter().any(|write| write.key == key(2).as_bytes() && write.user == "alice"), "{lost:?}");
+    })
+    .await;
+}
+
+/// A superseded primary uploads its last writes, although its uploads were switched off.
+async fn superseded_with_uploads_off(trace: Trace) {
+    run(trace, single_members::<2>(), async |regions| {
+        let (east, west) = follow(regions).await;
+        wait_equal(regions, &[EAST, WEST]).await;
+        east.switch_off(Switch::ArchiveUploads, "eve", "a test").await.expect("a switch");
+        // An upload may be under way.
+        sleep(Duration::from_secs(1)).await;
+        put_keys(&east, 0..1).await;
+        west.promote_by_force(0, Force::default()).await.expect("a forced promotion");
+        let lost = lost_writes(&west).await;
+        assert!(lost.iter().any(|write| write.key == key(0).as_bytes()), "{lost:?}");
+        let warnings = east.backup_status().await.expect("a status").warnings;
+        assert!(warnings.iter().all(|warning| !warning.contains("switch on")), "{warnings:?}");
+    })
+    .await;
+}
+
 #[test]
 fn switch_overtakes_mark_under_many_seeds() {
     under_many_seeds(switch_overtakes_mark);
@@ -171,4 +226,14 @@ fn long_demotion_under_many_seeds() {
 #[test]
 fn delayed_secondary_under_many_seeds() {
     under_many_seeds(delayed_secondary);
+}
+
+#[test]
+fn users_across_promotions_under_many_seeds() {
+    under_many_seeds(users_across_promotions);
+}
+
+#[test]
+fn superseded_with_uploads_off_under_many_seeds() {
+    under_many_seeds(superseded_with_uploads_off);
 }

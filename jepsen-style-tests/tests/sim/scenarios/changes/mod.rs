@@ -1,5 +1,8 @@
 //! Scenarios of membership changes.
 
+mod learners;
+mod removal;
+
 use std::time::Duration;
 
 use holdfast_base::env::CrashPolicy;
