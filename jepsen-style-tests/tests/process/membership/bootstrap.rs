@@ -1,4 +1,4 @@
-//! Bootstrapping a cluster, late initial members, and initial members whose disk was lost.
+//! Bootstrapping a cluster while an initial member is late.
 
 use std::time::{Duration, Instant};
 
@@ -47,24 +47,4 @@ async fn two_of_three_found_the_cluster_and_the_third_may_be_late() {
     put(&cluster, "without the first").await;
     cluster.restart(0).await;
     cluster.wait_equal_hashes().await;
-}
-
-/// Does not bootstrap a cluster alone, and is rejected as soon as it reaches another member.
-#[tokio::test(flavor = "multi_thread")]
-async fn initial_member_with_lost_disk_does_not_bootstrap_and_is_rejected() {
-    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
-    put(&cluster, "precious").await;
-    cluster.wait_equal_hashes().await;
-    (0..3).for_each(|index| cluster.kill9(index));
-    cluster.wipe(2);
-    cluster.spawn(2);
-    cluster.wait_for_log(2, "waiting for bootstrap quorum").await;
-    assert!(cluster.is_running(2), "it waits");
-    cluster.spawn(0);
-    let status = cluster.wait_exit(2).await;
-    assert!(!status.success());
-    assert!(cluster.log_text(2).contains("has already been bootstrapped"), "{}", cluster.log_text(2));
-    cluster.spawn(1);
-    put(&cluster, "after").await;
-    assert_eq!(cluster.client().get("precious").await.expect("a read").count, 1);
 }

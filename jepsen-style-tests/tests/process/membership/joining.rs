@@ -3,68 +3,14 @@
 use std::time::Duration;
 
 use holdfast_client::JoinAs;
-use holdfast_jepsen::testbed::process::{End, JoinMode, NodeIndex, ProcessCluster, ProcessClusterSpec, Rule};
-use holdfast_jepsen::testbed::process::{WAIT_TIMEOUT, until};
-
-const LAGGING: NodeIndex = 0;
-const LEADER: NodeIndex = 2;
-const NEW: NodeIndex = 3;
-
-/// Three members that all list an unstarted fourth one, and its ID.
-async fn with_unstarted_member() -> (ProcessCluster, u64) {
-    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).proxied_peers(1)).await;
-    cluster.move_leader(LEADER).await;
-    assert_eq!(cluster.add_machine("a"), NEW);
-    let id = add(&cluster).await;
-    cluster.wait_caught_up(LAGGING).await;
-    let all: Vec<_> = (0..=NEW).map(|index| format!("{}={}", cluster.name(index), cluster.peer_url(index))).collect();
-    cluster.set_role(NEW, JoinMode::Joiner, &all.join(","));
-    (cluster, id)
-}
-
-async fn add(cluster: &ProcessCluster) -> u64 {
-    let client = cluster.client_of(LEADER, WAIT_TIMEOUT);
-    let adding = || async {
-        client.member_add([cluster.peer_url(NEW)], JoinAs::Learner).await.map_err(|error| error.to_string())
-    };
-    until(WAIT_TIMEOUT, "added member", adding).await.member.expect("the answer names the member").id
-}
-
-fn cut_off_from_majority(cluster: &ProcessCluster, index: NodeIndex, rule: Rule) {
-    for other in [1, LEADER] {
-        cluster.links().set_both(End::Node(index), End::Node(other), rule);
-    }
-}
-
-async fn remove_without_lagging_member(cluster: &ProcessCluster, id: u64) {
-    cut_off_from_majority(cluster, LAGGING, Rule::held());
-    cluster.client_of(LEADER, WAIT_TIMEOUT).member_remove(id).await.expect("a removal");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn new_member_ignores_the_list_of_a_lagging_member() {
-    let (mut cluster, removed) = with_unstarted_member().await;
-    remove_without_lagging_member(&cluster, removed).await;
-    let id = add(&cluster).await;
-    cluster.spawn(NEW);
-    cluster.wait_for_log(NEW, "ready to serve client requests").await;
-    assert_eq!(cluster.member_id(NEW).await, id);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn member_without_entries_detects_its_removal() {
-    let (mut cluster, removed) = with_unstarted_member().await;
-    remove_without_lagging_member(&cluster, removed).await;
-    cut_off_from_majority(&cluster, NEW, Rule::rejected());
-    cluster.spawn(NEW);
-    cluster.wait_for_log(NEW, "waiting for leader").await;
-    cluster.links().clear();
-    cluster.wait_for_log(NEW, "member removed from cluster").await;
-}
+use holdfast_jepsen::testbed::process::{NodeIndex, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_member_serves_no_reads_from_its_empty_state() {
-    check_rejects_until_caught_up(with_unstarted_member().await.0, NEW).await;
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1).proxied_peers(1)).await;
+    let new = cluster.add_machine("b");
+    cluster.add_member(new, JoinAs::Learner).await;
+    check_rejects_until_caught_up(cluster, new).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

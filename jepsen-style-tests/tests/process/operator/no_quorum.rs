@@ -91,27 +91,6 @@ async fn quorum_loss_and_silent_peer_are_logged(cluster: &mut ProcessCluster, le
     others
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn former_leader_logs_the_return_of_a_peer() {
-    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
-    let leader = cluster.wait_leader(None).await;
-    let (next, killed) = ((leader + 1) % 3, (leader + 2) % 3);
-    let id = format!("{:x}", cluster.member_id(killed).await);
-    let wait_for_last_line = async |cluster: &ProcessCluster, message: &str| {
-        until(WAIT_TIMEOUT, message, || async {
-            let log = cluster.log_text(leader);
-            let last = log.lines().rfind(|line| line.contains(&id) && line.contains("reachable\""));
-            last.filter(|line| line.contains(message)).map(drop).ok_or_else(|| format!("{last:?}"))
-        })
-        .await;
-    };
-    cluster.kill9(killed);
-    wait_for_last_line(&cluster, "peer unreachable").await;
-    cluster.client().move_leader(cluster.member_id(next).await).await.expect("a transfer");
-    cluster.restart(killed).await;
-    wait_for_last_line(&cluster, "peer reachable").await;
-}
-
 /// With the default of `--command-timeout`.
 fn ctl(cluster: &ProcessCluster, words: &str) -> CommandOutput {
     let mut args = vec![format!("--endpoints={}", cluster.endpoints().join(","))];

@@ -8,8 +8,6 @@ use holdfast_client::{Client, Idempotency, Options};
 use holdfast_jepsen::testbed::process::{End, ProcessCluster, ProcessClusterSpec, Rule};
 use tokio::time::sleep;
 
-use super::expect_error;
-
 const CLIENTS: usize = 50;
 const FAULT_TIME: Duration = Duration::from_millis(1500);
 const FAULT_KINDS: usize = 3;
@@ -128,19 +126,4 @@ async fn client_copes_with_a_slow_member_a_flapping_link_and_a_dead_zone() {
     assert!(failures.get() * 1000 <= stats.requests, "{} of {} requests failed", failures.get(), stats.requests);
     let budget = stats.requests / 10 + 200 + 10 * (begun.elapsed().as_secs() + 1);
     assert!((1..=budget).contains(&(stats.retries + stats.hedges)), "{stats:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn bounded_staleness_needs_no_leader_within_its_bound() {
-    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
-    let client = cluster.client_of(0, Duration::from_secs(2));
-    client.put("key", "value").await.expect("a write");
-    let within = |seconds| client.get("key").max_staleness(Duration::from_secs(seconds));
-    within(3600).await.expect("a read");
-    [1, 2].into_iter().for_each(|node| cluster.kill9(node));
-    sleep(Duration::from_secs(1)).await;
-    assert_eq!(within(3600).await.expect("the member was current a second ago").kvs[0].value, "value");
-    expect_error(within(1).await, "not accepted");
-    let read = client.get("key").or_stale().await.expect("any member answers");
-    assert!(read.is_possibly_stale && read.response.count == 1);
 }

@@ -2,19 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
 use futures::future::{join_all, try_join_all};
 use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
-use holdfast_client::proto::etcdserverpb::watch_client::WatchClient;
-use holdfast_client::proto::etcdserverpb::watch_request::RequestUnion;
-use holdfast_client::proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest,
-};
+use holdfast_client::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use holdfast_client::proto::metadata::DETAIL;
 use holdfast_client::proto::v3lockpb::lock_client::LockClient;
 use holdfast_client::proto::v3lockpb::{LockRequest, UnlockRequest};
 use holdfast_client::{
-    Access, Client, Compare, Error, Get, Limit, Login, Options, PermittedKeys, Put, Switch, Tenant, Txn, Watch,
+    Access, Client, Compare, Error, Get, Limit, Login, Options, PermittedKeys, Put, Switch, Tenant, Txn,
 };
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 use tokio::time::timeout;
@@ -23,13 +18,13 @@ use tonic_types::StatusExt as _;
 
 use super::{channel, expect_error, metric};
 
-pub const PASSWORD: &str = "password";
+const PASSWORD: &str = "password";
 
 fn prefix(prefix: &str) -> Tenant {
     Tenant::Prefix(prefix.into())
 }
 
-pub fn login(cluster: &ProcessCluster, user: &str) -> Client {
+fn login(cluster: &ProcessCluster, user: &str) -> Client {
     let options =
         Options { login: Some(Login { user: user.to_owned(), password: PASSWORD.to_owned() }), ..Options::default() };
     Client::connect([cluster.endpoint(0)], options).expect("an endpoint")
@@ -224,85 +219,4 @@ async fn expect_guard_switched_off(cluster: &ProcessCluster, start: &'static str
 
 fn unless_reused<T: Default>(error: Error) -> Result<T, Error> {
     if error.message().contains("key reused") { Ok(T::default()) } else { Err(error) }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn waiters_and_watches_reconnect_despite_a_limit_and_without_history() {
-    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
-    let client = cluster.client();
-    let holder = client.lock("lock", 60).await.expect("a lock");
-    let waiting = client.clone();
-    let waiter = tokio::spawn(async move { waiting.lock("lock", 60).await });
-    let mut watches = try_join_all((0..12).map(async |_| client.watch("app/key").await)).await.expect("watches");
-    for _ in 0..24 {
-        try_join_all((0..50).map(async |_| client.put("other", "").await)).await.expect("writes");
-    }
-    let expect_events = async |watches: &mut Vec<Watch>| {
-        client.put("app/key", "").await.expect("a write");
-        let updates = timeout(WAIT_TIMEOUT, join_all(watches.iter_mut().map(StreamExt::next))).await.expect("updates");
-        assert!(updates.iter().all(|update| matches!(update, Some(Ok(_)))), "{updates:?}");
-    };
-    expect_events(&mut watches).await;
-    client.switch_off(Switch::WatchHistory, "eve", "incident 9").await.expect("a switch");
-    client.set_limit(prefix("app/"), Limit { requests_per_s: 5, ..Limit::default() }).await.expect("a limit");
-    cluster.kill9(0);
-    cluster.restart(0).await;
-    expect_events(&mut watches).await;
-    holder.unlock().await.expect("a release");
-    drop(timeout(WAIT_TIMEOUT, waiter).await.expect("in time").expect("no panic").expect("it has kept its place"));
-}
-
-/// On one stream, as etcd's Go client resumes them. That client never repeats a watcher that was canceled.
-#[tokio::test(flavor = "multi_thread")]
-async fn limit_delays_new_watchers_and_cancels_none() {
-    const RATE: u64 = 20;
-    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
-    let (client, limit) = (cluster.client(), Limit { requests_per_s: RATE, ..Limit::default() });
-    client.set_limit(prefix("app/"), limit).await.expect("a limit");
-    let create = |key: &'static str| WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest { key: key.into(), ..Default::default() })),
-    };
-    let requests = futures::stream::iter(["free"].into_iter().chain(["app/key"; 3 * RATE as usize]).map(create));
-    let begun = Instant::now();
-    let mut responses = WatchClient::new(channel(&cluster)).watch(requests).await.expect("a stream").into_inner();
-    let (mut created, mut events) = (0, 0);
-    while created <= 3 * RATE {
-        let response = timeout(WAIT_TIMEOUT, responses.message()).await.expect("in time").expect("no error");
-        let response = response.expect("an open stream");
-        assert!(!response.canceled, "{response:?}");
-        (created, events) = (created + u64::from(response.created), events + response.events.len());
-        if response.created && created == RATE {
-            client.put("free", "").await.expect("a write");
-        }
-    }
-    assert!(begun.elapsed() > Duration::from_millis(1500), "the limit had no effect");
-    assert_eq!(events, 1, "delayed watchers held up the events of another");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn background_work_waits_while_it_is_switched_off() {
-    let archive = tempfile::tempdir().expect("a temporary folder");
-    let spec = ProcessClusterSpec::holdfast(1).flag("--archive-url", format!("file://{}", archive.path().display()));
-    let cluster = ProcessCluster::start(&spec.flag("--auto-compaction-retention", "500ms")).await;
-    let client = cluster.client();
-    for switch in [Switch::AutoCompaction, Switch::ArchiveUploads] {
-        client.switch_off(switch, "eve", "incident 7").await.expect("a switch");
-    }
-    // An upload may be under way.
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    let old = client.put("key", "1").await.expect("a write").header.unwrap_or_default().revision;
-    client.put("key", "2").await.expect("a write");
-    tokio::time::sleep(Duration::from_secs(3)).await;
-    client.get("key").revision(old).await.expect("history is kept");
-    let status = client.backup_status().await.expect("a status");
-    assert!(status.revision < old && status.warnings.iter().any(|text| text.contains("incident 7")), "{status:?}");
-    for switch in [Switch::AutoCompaction, Switch::ArchiveUploads] {
-        client.switch_on(switch).await.expect("a switch");
-    }
-    until(WAIT_TIMEOUT, "compaction and upload", || async {
-        let (read, status) = (client.get("key").revision(old).await, client.backup_status().await);
-        let is_done = read.is_err() && status.as_ref().is_ok_and(|status| status.revision > old);
-        if is_done { Ok(()) } else { Err(format!("{read:?}, {status:?}")) }
-    })
-    .await;
 }

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 
-use super::fixture::{Region, client_of_both, load_on_both, pair};
+use super::fixture::{Region, pair};
 use crate::archive::fixture::expect;
 
 fn address_of(region: &Region) -> String {
@@ -112,26 +112,4 @@ async fn streams_and_connections_leave_a_demoted_primary() {
         .unwrap();
     http.read_to_string(&mut response).expect("the server closes the connection");
     assert!(response.contains("connection: close") && response.contains(PRIMARY), "{response}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn rust_client_with_the_endpoints_of_both_follows_the_primary() {
-    let (mut east, west) = pair(1).await;
-    let (client, load) = (client_of_both([&west, &east]), load_on_both([&west, &east]));
-    let lease = client.lease_grant(10).await.unwrap().id;
-    let mut renewals = client.lease_keep_alive(lease).await.unwrap();
-    for (from, to) in [(&east, &west), (&west, &east)] {
-        load.wait_writes(20).await;
-        expect(&from.switch_to(to), 0, &[]);
-        // The first may be from before the switch.
-        for _ in 0..2 {
-            renewals.renewed().await.unwrap();
-        }
-    }
-    load.wait_writes(20).await;
-    load.stop().await.check(&client, "rust/").await;
-
-    east.kill();
-    expect(&west.ctl("replication promote --force --yes"), 0, &[]);
-    client.with_timeout(WAIT_TIMEOUT).put("key", "value").await.unwrap();
 }

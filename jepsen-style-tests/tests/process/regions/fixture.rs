@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use holdfast_client::proto::mvccpb::KeyValue;
 use holdfast_client::proto::v1::replication_client::ReplicationClient;
 use holdfast_client::proto::v1::replication_status::Role;
-use holdfast_client::proto::v1::{DemoteRequest, ReplicationStatus, ReplicationStatusRequest};
+use holdfast_client::proto::v1::{ReplicationStatus, ReplicationStatusRequest};
 use holdfast_client::{Client, Options};
 use holdfast_jepsen::testbed::process::{
     CommandOutput, Load, NodeIndex, ProcessCluster, WAIT_TIMEOUT, http_get, metric_value, until,
@@ -114,12 +114,6 @@ impl Region {
         self.ctl(&format!("replication switchover --to {}", successor.urls()))
     }
 
-    /// Unlike `holdfastctl`, does not need the successor to be running.
-    pub async fn demote(&self, successor: ReplicationStatus) {
-        let request = DemoteRequest { epoch: successor.epoch, successor: successor.cluster };
-        ReplicationClient::new(self.channel(0)).demote(request).await.unwrap();
-    }
-
     pub fn channel(&self, node: NodeIndex) -> Channel {
         Endpoint::from_shared(self.cluster.endpoint(node)).unwrap().connect_lazy()
     }
@@ -201,7 +195,7 @@ impl Region {
     }
 }
 
-pub fn client_of_both(regions: [&Region; 2]) -> Client {
+fn client_of_both(regions: [&Region; 2]) -> Client {
     Client::connect(regions.iter().flat_map(|region| region.cluster.endpoints()), Options::default()).unwrap()
 }
 

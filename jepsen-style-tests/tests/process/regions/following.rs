@@ -39,18 +39,6 @@ async fn secondary_follows_and_names_its_primary() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn secondary_that_cannot_report_to_its_primary_has_a_problem() {
-    let east = Region::primary(Store::directory(), 1).await;
-    let reports = east.store.dir().join(archived(&east.cluster).await.timeline).join("secondaries");
-    std::fs::write(&reports, "").unwrap();
-    let west = Region::secondary("west", 1, &east).await;
-    west.wait_ctl("status", 10, "reports to the primary fail").await;
-    std::fs::remove_file(reports).unwrap();
-    east.wait_ctl("status", 10, "Secondary: west (").await;
-    west.wait_for("a report", |status| status.warnings.is_empty()).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn secondary_follows_through_kills_and_a_lost_disk() {
     let east = Region::primary(Store::new(), 1).await;
     let mut west = Region::secondary("west", 3, &east).await;

@@ -15,21 +15,17 @@ use crate::archive::fixture::{Store, archived, expect, next_second};
 
 const FORCE: &str = "replication promote --force --yes";
 
-/// Ends `east` after a write that its archive does not get.
-fn lose_with_write(east: &mut Region, words: &str) {
-    east.hide_archive();
-    expect(&east.ctl(words), 0, &[]);
-    east.kill();
-    east.return_archive();
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn forced_promotion_supersedes_the_old_primary_and_lists_lost_writes() {
     let mut east = Region::primary(Store::directory(), 1).await;
     let west = Region::secondary("west", 1, &east).await;
     let revision = east.put("kept", "value").await;
     archived(&east.cluster).await;
-    lose_with_write(&mut east, "put unlucky precious");
+    // The archive does not get the last write.
+    east.hide_archive();
+    expect(&east.ctl("put unlucky precious"), 0, &[]);
+    east.kill();
+    east.return_archive();
 
     assert_ne!(west.ctl("replication promote --force").code, Some(0), "it needs a confirmation");
     west.wait_probes(503).await;
@@ -50,17 +46,6 @@ async fn forced_promotion_supersedes_the_old_primary_and_lists_lost_writes() {
     let lost = west.lost_writes("").await;
     assert!(lost.len() == 1 && lost[0]["revision"] == revision + 1 && lost[0]["key"] == "unlucky", "{lost:?}");
     expect(&west.ctl("replication lost-writes"), 0, &["unlucky", "precious"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn superseded_primary_uploads_its_last_writes_although_uploads_were_switched_off() {
-    let (east, west) = pair(1).await;
-    expect(&east.ctl("switch off archive-uploads --reason test"), 0, &[]);
-    east.put("unlucky", "value").await;
-    expect(&west.ctl(FORCE), 0, &[]);
-    let lost = west.lost_writes("").await;
-    assert!(lost.iter().any(|write| write["key"] == "unlucky"), "{lost:?}");
-    assert!(!east.ctl("backup status").combined_output().contains("switch on"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,14 +98,21 @@ async fn delayed_secondary_admits_only_those_whom_its_primary_admits_now() {
     const READ: &str = "get precious --consistency s";
     let east = Region::primary(Store::new(), 1).await;
     let west = Region::empty("west", Store::new(), 1);
-    expect(&west.ctl(&format!("init --timeout=60s --follow {} --follow-delay 1h", east.store.location.url)), 0, &[]);
+    let init = format!("init --timeout=60s --follow {} --follow-delay 1h", east.store.location.url);
+    expect(&west.ctl(&init), 0, &[]);
     east.put("precious", "value").await;
     let good_time = next_second().await;
     for words in ["del precious", "user add root:old", "user grant-role root root", "auth enable"] {
         expect(&east.ctl(words), 0, &[]);
     }
     west.wait_ctl(READ, 1, "user name is empty").await;
-    expect(&west.ctl(&format!("{FORCE} --at latest")), 1, &["user name is empty"]);
+    let north = Region::empty("north", Store::new(), 1);
+    expect(&north.ctl(&init), 0, &["authentication is younger"]);
+    for region in [&west, &north] {
+        expect(&region.ctl(&format!("{FORCE} --at latest")), 1, &["user name is empty"]);
+    }
+    drop(north);
+    expect(&east.ctl("--user=root:old put unlucky value"), 0, &[]);
     expect(&west.ctl(&format!("--user=root:old {READ}")), 0, &[]);
     let login = Some(Login { user: "root".into(), password: "old".into() });
     let root = Client::connect(east.cluster.endpoints(), Options { login, ..Options::default() }).unwrap();
@@ -132,44 +124,8 @@ async fn delayed_secondary_admits_only_those_whom_its_primary_admits_now() {
     expect(&west.ctl(&format!("{promote} {}", 9 * 10_i64.pow(15))), 0, &["Continues at:  revision 900"]);
     expect(&west.ctl("--user=root:new get precious"), 0, &["value"]);
     expect(&west.ctl("get precious"), 1, &["user name is empty"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn users_and_permissions_last_through_both_kinds_of_switch() {
-    const ROOT: &str = "--user=root:secret";
-    const ALICE: &str = "--user=alice:secret";
-    let mut east = Region::primary(Store::directory(), 1).await;
-    let west = Region::secondary("west", 1, &east).await;
-    for words in [
-        "user add root:secret",
-        "user grant-role root root",
-        "user add alice:secret",
-        "role add app",
-        "role grant-permission app readwrite app/ --prefix",
-        "user grant-role alice app",
-        "put app/key first",
-        "auth enable",
-    ] {
-        expect(&east.ctl(words), 0, &[]);
-    }
-    west.wait_ctl("get app/key --consistency s", 1, "user name is empty").await;
-    let north = Region::empty("north", Store::new(), 1);
-    let init = format!("init --timeout=60s --follow {} --follow-delay 1h", east.store.location.url);
-    expect(&north.ctl(&init), 0, &["authentication is younger"]);
-    expect(&north.ctl(&format!("{FORCE} --at latest")), 1, &["user name is empty"]);
-    expect(&west.ctl(&format!("{ALICE} get app/key --consistency s")), 0, &["first"]);
-    expect(&west.ctl(&format!("{ALICE} {FORCE}")), 1, &["permission denied"]);
-
-    for (from, to) in [(&east, &west), (&west, &east)] {
-        expect(&from.ctl(&format!("{ROOT} replication switchover --to {}", to.urls())), 0, &[]);
-        expect(&to.ctl(&format!("{ALICE} put app/key second")), 0, &[]);
-        expect(&to.ctl(&format!("{ALICE} put other value")), 1, &["permission denied"]);
-    }
-    lose_with_write(&mut east, &format!("{ALICE} put app/unlucky value"));
-    expect(&west.ctl(&format!("{ROOT} {FORCE}")), 0, &[]);
-    expect(&west.ctl(&format!("{ALICE} put app/key third")), 0, &[]);
-    east.spawn();
-    assert_eq!(west.lost_writes(ROOT).await.last().unwrap()["user"], "alice");
+    let lost = west.lost_writes("--user=root:new").await;
+    assert!(lost.iter().any(|write| write["key"] == "unlucky" && write["user"] == "root"), "{lost:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

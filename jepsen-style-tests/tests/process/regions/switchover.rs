@@ -1,14 +1,12 @@
-//! Planned switches.
-
-use std::time::Duration;
+//! The commands of planned switches. The simulator has the switches that fail or are interrupted.
 
 use futures::StreamExt as _;
 use holdfast_client::proto::v1::replication_status::Role;
-use holdfast_client::{AttachedKeys, Switchover, Update};
+use holdfast_client::{AttachedKeys, Update};
 use holdfast_jepsen::testbed::process::WAIT_TIMEOUT;
 
-use super::fixture::{Region, pair};
-use crate::archive::fixture::{Store, expect};
+use super::fixture::pair;
+use crate::archive::fixture::expect;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn switchover_there_and_back_keeps_revisions_leases_and_watches() {
@@ -39,88 +37,23 @@ async fn switchover_there_and_back_keeps_revisions_leases_and_watches() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lease_expires_only_on_the_primary() {
+async fn steps_of_a_switchover_use_one_login_for_both_clusters() {
+    const ROOT: &str = "--user=root:secret";
     let (east, west) = pair(1).await;
-    let client = east.cluster.client();
-    let lease = client.lease_grant(10).await.unwrap().id;
-    client.put("leased", "value").lease(lease).await.unwrap();
-    expect(&east.ctl(&format!("replication demote --to {}", west.urls())), 0, &[]);
-    tokio::time::sleep(Duration::from_secs(12)).await;
-    for region in [&east, &west] {
-        expect(&region.ctl("get leased --consistency s"), 0, &["value"]);
+    for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        expect(&east.ctl(words), 0, &[]);
     }
-    expect(&west.ctl("replication promote"), 0, &[]);
-    west.wait_ctl("lease list", 0, "found 0 leases").await;
-    east.wait_equal(&west).await;
-}
+    west.wait_ctl("get key --consistency s", 1, "user name is empty").await;
+    let demote = format!("{ROOT} replication demote --to {}", west.urls());
+    let promote = format!("{ROOT} replication promote");
 
-#[tokio::test(flavor = "multi_thread")]
-async fn interrupted_switchover_is_completed_by_the_next() {
-    let (mut east, mut west) = pair(1).await;
-    let revision = east.put("key", "first").await;
-    expect(&east.ctl(&format!("replication demote --to {}", west.urls())), 0, &[]);
-    west.kill();
-    east.kill();
-    east.spawn();
-    east.wait_for("demotion", |status| status.successor.is_some()).await;
-    assert_ne!(east.switch_to(&west).code, Some(0));
-    east.expect_rejection("put key wrong", &west);
+    expect(&east.ctl(&demote), 0, &["No cluster accepts writes"]);
+    east.expect_rejection(&format!("{ROOT} put key wrong"), &west);
     east.wait_probes(503).await;
+    expect(&east.ctl(&format!("{promote} --back-from {}", west.urls())), 0, &["is the primary"]);
+    expect(&west.ctl(&promote), 1, &[]);
 
-    west.spawn();
-    west.wait_for("start", |_| true).await;
-    expect(&east.switch_to(&west), 0, &[]);
-    assert_eq!(west.put("key", "second").await, revision + 1);
-    east.wait_equal(&west).await;
-}
-
-/// As when a client repeats a demotion that is slow.
-#[tokio::test(flavor = "multi_thread")]
-async fn overlapping_demotions_all_succeed() {
-    let (east, west) = pair(1).await;
-    let (from, to) = (east.cluster.client(), west.cluster.client());
-    let switchover = Switchover::new(&from, &to);
-    for demoted in futures::future::join_all((0..8).map(|_| switchover.demote(|_| {}))).await {
-        assert!(demoted.unwrap().is_demoted());
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn switchover_goes_back_if_the_successor_cannot_read_the_demotion() {
-    let east = Region::primary(Store::directory(), 1).await;
-    let mut west = Region::secondary("west", 1, &east).await;
-    let status = west.wait_role(Role::Secondary).await;
-    west.kill();
-    east.demote(status).await;
-    east.hide_archive();
-    west.spawn();
-    west.wait_for("start", |_| true).await;
-    assert_ne!(east.switch_to(&west).code, Some(0));
-    east.put("key", "value").await;
-
-    east.return_archive();
-    expect(&west.ctl("replication promote"), 1, &[]);
-    west.wait_equal(&east).await;
-    expect(&east.switch_to(&west), 0, &[]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn of_two_secondaries_only_the_successor_is_promoted() {
-    let (east, west) = pair(1).await;
-    let north = Region::secondary("north", 1, &east).await;
-    expect(&east.ctl(&format!("replication demote --to {}", west.urls())), 0, &[]);
-    north.wait_for("demotion", |status| status.successor.is_some()).await;
-    expect(&north.ctl("replication promote"), 1, &["west"]);
-    expect(&east.switch_to(&north), 1, &["west"]);
-
-    expect(&east.ctl(&format!("replication promote --back-from {}", west.urls())), 0, &[]);
-    expect(&west.ctl("replication promote"), 1, &[]);
-    for (from, to, other) in [(&east, &north, &west), (&north, &west, &east)] {
-        expect(&from.switch_to(to), 0, &[]);
-        to.put("key", "value").await;
-        for secondary in [from, other] {
-            secondary.wait_equal(to).await;
-            secondary.expect_rejection("put key wrong", to);
-        }
-    }
+    expect(&east.ctl(&demote), 0, &[]);
+    expect(&west.ctl(&promote), 0, &["is the primary"]);
+    expect(&east.ctl(&format!("{ROOT} replication switchover --to {}", west.urls())), 0, &["follows it"]);
 }

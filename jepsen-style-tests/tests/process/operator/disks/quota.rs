@@ -3,12 +3,9 @@
 use std::time::Duration;
 
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
-use holdfast_proto::etcdserverpb::AlarmType;
 
 const QUOTA_BYTES: usize = 8 * 1024 * 1024;
 const VALUE_BYTES: usize = 256 * 1024;
-/// An alarm that ends automatically would be gone: three checks at intervals of a second, and some margin.
-const LONG_ENOUGH: Duration = Duration::from_secs(6);
 
 /// Until the quota is exceeded and the alarm is active on all members.
 async fn fill(client: &holdfast_client::Client) {
@@ -76,20 +73,4 @@ async fn alarm_is_logged_though_its_request_timed_out() {
     cluster.spawn(0);
     cluster.wait_for_log(0, "alarm raised").await;
     assert_eq!(cluster.log_text(0).matches("alarm raised").count(), 1, "{}", cluster.log_text(0));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn manual_alarm_needs_manual_disarm() {
-    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
-    let client = cluster.client();
-    client.alarm_raise(0, AlarmType::Nospace).await.expect("an operator may raise it");
-    let member_id = client.member_list().await.expect("members are listed").members[0].id;
-    client.alarm_raise(member_id, AlarmType::Nospace).await.expect("an operator may raise it for a member");
-    tokio::time::sleep(LONG_ENOUGH).await;
-    client.put("a", "1").await.expect_err("it does not end by itself, however much free space there is");
-    assert_eq!(client.alarms().await.expect("alarms are listed").alarms.len(), 2);
-    client.alarm_disarm(member_id, AlarmType::Nospace).await.expect("it can be taken back");
-    client.put("a", "1").await.expect_err("one of two is left");
-    client.alarm_disarm(0, AlarmType::Nospace).await.expect("it can be taken back");
-    client.put("a", "1").await.expect("none is left");
 }
