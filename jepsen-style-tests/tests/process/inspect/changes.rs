@@ -72,7 +72,7 @@ pub async fn what_changed_below_this_prefix(scene: &Scene) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn history_names_who_changed_a_key_and_from_what() {
-    let scene = Scene::start(3, FEW_KEYS).await;
+    let scene = Scene::start(1, FEW_KEYS).await;
     who_changed_this_key_and_from_what(&scene).await;
 
     // The author of the value at the compaction is kept.

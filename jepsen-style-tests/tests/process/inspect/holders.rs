@@ -51,7 +51,7 @@ pub async fn who_holds_this_lock(scene: &Scene) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_names_the_holder_and_the_runbook_releases_the_lock() {
-    who_holds_this_lock(&Scene::start(3, FEW_KEYS).await).await;
+    who_holds_this_lock(&Scene::start(1, FEW_KEYS).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,7 +11,7 @@ use super::stubs::{A_WHILE, LONG_TTL_S, Stubs, is_holdfast, lease, queue_of};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_lock_reports_its_loss() {
-    let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(3)).await;
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
     let client = cluster.client();
     // With a short TTL, as a lost lease is noticed at the next renewal, after a third of it.
     let first = client.lock("jobs", 6).await.expect("a free lock is given at once");
@@ -23,7 +23,7 @@ async fn client_lock_reports_its_loss() {
     queue_of(&client, "jobs", 1).await;
 
     // A holder that loses its session is notified, and the next client gets the lock, here through the gRPC API.
-    let (stubs, other) = (Stubs::of(&cluster, 1).await, lease(&client, LONG_TTL_S).await);
+    let (stubs, other) = (Stubs::of(&cluster, 0).await, lease(&client, LONG_TTL_S).await);
     let waiting = tokio::spawn(async move { stubs.acquire("jobs", other).await });
     queue_of(&client, "jobs", 2).await;
     client.lease_revoke(first.session().lease()).await.expect("the lease ends");

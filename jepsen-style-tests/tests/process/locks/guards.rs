@@ -42,10 +42,15 @@ async fn lock_moves_on(cluster: &ProcessCluster, stubs: &Stubs) -> Moved {
 #[tokio::test(flavor = "multi_thread")]
 async fn guarded_write_with_stale_token_is_rejected() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    guard_in_request_works_on_every_member(&cluster).await;
+    guard_in_metadata_works_for_any_client(&cluster).await;
+}
+
+async fn guard_in_request_works_on_every_member(cluster: &ProcessCluster) {
     let client = cluster.client();
     for index in 0..3 {
-        let stubs = Stubs::of(&cluster, index).await;
-        let Moved { old, new } = lock_moves_on(&cluster, &stubs).await;
+        let stubs = Stubs::of(cluster, index).await;
+        let Moved { old, new } = lock_moves_on(cluster, &stubs).await;
         let newer = new.1;
         let by_key = |(key, token): (Bytes, i64)| Some(Guard { held: Some(Held::Key(key)), token });
         let by_name = |(_, token): (Bytes, i64)| Some(Guard { held: Some(Held::Name("jobs".into())), token });
@@ -69,7 +74,7 @@ async fn guarded_write_with_stale_token_is_rejected() {
         client.delete(new.0.to_vec()).await.expect("unlocked");
     }
     let unguarded = GuardedPutRequest { guard: None, put: Some(put("x")) };
-    let rejected = Stubs::of(&cluster, 0).await.guarded_kv().put(unguarded).await.expect_err("no guard");
+    let rejected = Stubs::of(cluster, 0).await.guarded_kv().put(unguarded).await.expect_err("no guard");
     assert_eq!(rejected.code(), Code::InvalidArgument);
 }
 
@@ -81,11 +86,9 @@ fn with_guard<T>(message: T, (key, token): &(Bytes, i64)) -> Request<T> {
     request
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn guard_in_metadata_works_for_any_client() {
-    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
-    let (client, stubs) = (cluster.client(), Stubs::of(&cluster, 0).await);
-    let Moved { old, new } = lock_moves_on(&cluster, &stubs).await;
+async fn guard_in_metadata_works_for_any_client(cluster: &ProcessCluster) {
+    let (client, stubs) = (cluster.client(), Stubs::of(cluster, 0).await);
+    let Moved { old, new } = lock_moves_on(cluster, &stubs).await;
     let mut kv = stubs.kv();
     assert_fenced(&kv.put(with_guard(put("late"), &old)).await.expect_err("stale"), new.1);
     kv.put(with_guard(put("good"), &new)).await.expect("the holder writes");

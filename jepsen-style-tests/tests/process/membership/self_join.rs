@@ -76,8 +76,13 @@ async fn emptied_majority_waits_and_init_creates_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrong_cluster_and_name_in_use_are_rejected() {
+async fn new_machine_needs_the_right_cluster_and_a_free_name() {
     let mut cluster = initialized();
+    wrong_cluster_and_name_in_use_are_rejected(&mut cluster).await;
+    new_machine_takes_the_name_of_a_lost_one(&mut cluster).await;
+}
+
+async fn wrong_cluster_and_name_in_use_are_rejected(cluster: &mut ProcessCluster) {
     for (flag, error) in [("--initial-cluster-token=other", "wrong cluster"), ("--name=n2", "name in use")] {
         let stranger = cluster.add_machine("a");
         cluster.add_flag(stranger, flag);
@@ -85,7 +90,18 @@ async fn wrong_cluster_and_name_in_use_are_rejected() {
         assert_eq!(cluster.wait_exit(stranger).await.code(), Some(2));
         assert!(cluster.log_text(stranger).contains(error), "{}", cluster.log_text(stranger));
     }
+    cluster.forget_machines(3);
     assert_eq!(cluster.members().await.len(), 3);
+}
+
+async fn new_machine_takes_the_name_of_a_lost_one(cluster: &mut ProcessCluster) {
+    cluster.kill9(2);
+    let successor = cluster.add_machine("c");
+    cluster.add_flag(successor, "--name=n3");
+    cluster.spawn_empty(successor);
+    wait_ready(cluster, successor).await;
+    let members = cluster.members().await;
+    assert!(members.len() == 3 && members.iter().any(|it| it.peer_ur_ls == [cluster.peer_url(successor)]));
 }
 
 /// The first member lists only itself, so it cannot find the others after the loss of its disk.
@@ -103,18 +119,6 @@ async fn init_creates_no_cluster_beside_one_that_has_grown() {
     cluster.spawn_empty(0);
     let init = run_words(&holdfastctl_bin(), &format!("--endpoints={} init --timeout=10s", cluster.endpoint(0)));
     expect(&init, 1, &["n1 is called by a cluster that exists"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn new_machine_takes_the_name_of_a_lost_one() {
-    let mut cluster = initialized();
-    cluster.kill9(2);
-    let successor = cluster.add_machine("c");
-    cluster.add_flag(successor, "--name=n3");
-    cluster.spawn_empty(successor);
-    wait_ready(&cluster, successor).await;
-    let members = cluster.members().await;
-    assert!(members.len() == 3 && members.iter().any(|it| it.peer_ur_ls == [cluster.peer_url(successor)]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -32,6 +32,16 @@ async fn unusual_requests_are_served_or_rejected() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     requests_that_cannot_be_read_do_not_fill_the_log(&cluster).await;
     gzip_long_metadata_and_large_messages_are_treated_as_by_etcd(&cluster).await;
+    oversized_request_is_rejected_and_connection_stays_usable(&cluster).await;
+}
+
+async fn oversized_request_is_rejected_and_connection_stays_usable(cluster: &ProcessCluster) {
+    let client = cluster.client();
+    let large = client.put("large", vec![b'x'; 1600 * 1024]).await;
+    let rejected = large.expect_err("a request over the limit").to_string();
+    assert!(rejected.contains("etcdserver: request is too large"), "{rejected}");
+    client.put("small", "x").await.expect("the next one is served");
+    assert_eq!(client.get("large").await.expect("a read").count, 0, "a rejected write leaves nothing");
 }
 
 /// Gzip, metadata of 60 KB, and a message above the server's limit.

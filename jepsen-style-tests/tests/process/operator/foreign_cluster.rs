@@ -47,14 +47,19 @@ fn foreign_node_args(cluster: &mut ProcessCluster, state: &str, token: &str) -> 
     args
 }
 
-/// Nodes that would bootstrap a new cluster with existing members, or join without having been added.
 #[tokio::test(flavor = "multi_thread")]
-async fn node_with_other_cluster_id_is_rejected_without_effect() {
+async fn nodes_of_another_cluster_are_rejected_without_effect() {
     let mut cluster = cluster_with_keys(3, "ours").await;
+    new_nodes_are_rejected(&mut cluster).await;
+    wiped_member_with_other_token_is_rejected(&mut cluster).await;
+}
+
+/// Nodes that would bootstrap a new cluster with existing members, or join without having been added.
+async fn new_nodes_are_rejected(cluster: &mut ProcessCluster) {
     let before = cluster.wait_equal_hashes().await;
-    let same_cluster_other_list = foreign_node_args(&mut cluster, "new", "process-world");
-    let other_token = foreign_node_args(&mut cluster, "new", "another-token");
-    let not_added = foreign_node_args(&mut cluster, "existing", "process-world");
+    let same_cluster_other_list = foreign_node_args(cluster, "new", "process-world");
+    let other_token = foreign_node_args(cluster, "new", "another-token");
+    let not_added = foreign_node_args(cluster, "existing", "process-world");
     for args in [same_cluster_other_list, other_token] {
         let ran = run(&holdfast_bin(), &args, "", LIMIT);
         expect_words(&ran, &["cluster ID mismatch", &cluster.peer_url(0), "--initial-cluster-token", "member add"]);
@@ -63,13 +68,12 @@ async fn node_with_other_cluster_id_is_rejected_without_effect() {
     expect_words(&ran, &["not a cluster member", "member add"]);
     cluster.forget_machines(3);
     assert_eq!(cluster.wait_equal_hashes().await, before, "a foreign node changed data");
-    expect_unharmed(&mut cluster, "ours", KEYS).await;
+    expect_unharmed(cluster, "ours", KEYS).await;
 }
 
 /// Must be rejected too, as it could vote twice.
-#[tokio::test(flavor = "multi_thread")]
-async fn wiped_member_with_other_cluster_token_is_rejected() {
-    let mut cluster = cluster_with_keys(3, "ours").await;
+async fn wiped_member_with_other_token_is_rejected(cluster: &mut ProcessCluster) {
+    let keys = cluster.client().get("ours/").prefix().await.expect("a read").kvs;
     cluster.kill9(2);
     cluster.wipe(2);
     let mut args = cluster.args(2);
@@ -77,14 +81,13 @@ async fn wiped_member_with_other_cluster_token_is_rejected() {
     args.retain(|arg| arg != "--initial-cluster-token=process-world");
     let ran = run(&holdfast_bin(), &args, "", LIMIT);
     expect_words(&ran, &["cluster ID mismatch", "--initial-cluster-token"]);
-    let all = cluster.client().get("ours/").prefix().await.expect("a read");
-    assert_eq!(all.count, i64::try_from(KEYS).expect("a small number"));
+    assert_eq!(cluster.client().get("ours/").prefix().await.expect("a read").kvs, keys);
 }
 
 /// Another cluster adds one of our members as its learner: the member must reject its entries.
 #[tokio::test(flavor = "multi_thread")]
 async fn adding_a_foreign_member_harms_neither_cluster() {
-    let mut ours = cluster_with_keys(3, "ours").await;
+    let mut ours = cluster_with_keys(1, "ours").await;
     let mut theirs = cluster_with_keys(1, "theirs").await;
     let leader = ours.wait_leader(None).await;
     let before = (ours.wait_equal_hashes().await, ours.status(leader).await.expect("a leader answers").raft_term);

@@ -1,4 +1,4 @@
-//! Rejected starts and requests, and their error messages.
+//! Rejected starts, and their error messages.
 
 use std::time::Duration;
 
@@ -84,15 +84,4 @@ pub fn data_of_another(cluster: ProcessCluster) {
     }
     let ran = run(&holdfast_bin(), &args, "", LIMIT);
     expect_words(&ran, &["member name mismatch", &name, "intruder"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn oversized_request_is_rejected_and_connection_stays_usable() {
-    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
-    let client = cluster.client();
-    let large = client.put("large", vec![b'x'; 1600 * 1024]).await;
-    let rejected = large.expect_err("a request over the limit").to_string();
-    assert!(rejected.contains("etcdserver: request is too large"), "{rejected}");
-    client.put("small", "x").await.expect("the next one is served");
-    assert_eq!(client.get("large").await.expect("a read").count, 0, "a rejected write leaves nothing");
 }
