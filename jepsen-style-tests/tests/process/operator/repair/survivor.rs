@@ -47,13 +47,16 @@ async fn restarted_survivor_saves_what_was_committed() {
     })
     .await;
     assert_eq!(count_locally(&cluster, &token).await, Ok(KEYS), "{}", cluster.logs(SURVIVOR));
-    let rejected = auth::error_message(auth::token(&cluster, SURVIVOR, "ann", auth::ANNS_PASSWORD).await);
-    assert!(!rejected.is_empty(), "only root can log in without a quorum");
 
     let file = cluster.folder().join("survivor.db").display().to_string();
     let (endpoint, user) = (cluster.endpoint(SURVIVOR), auth::login_of_root());
     let save = ["--endpoints", &endpoint, "--user", &user, "snapshot", "save", &file].map(str::to_owned);
-    let unconfirmed = run(&holdfastctl_bin(), &save, "", LIMIT);
+    // Both wait for a quorum for seconds, so they run side by side.
+    let args = save.clone();
+    let unconfirmed = tokio::task::spawn_blocking(move || run(&holdfastctl_bin(), &args, "", LIMIT));
+    let rejected = auth::error_message(auth::token(&cluster, SURVIVOR, "ann", auth::ANNS_PASSWORD).await);
+    assert!(!rejected.is_empty(), "only root can log in without a quorum");
+    let unconfirmed = unconfirmed.await.unwrap();
     assert!(unconfirmed.combined_output().contains("--without-quorum"), "{}", unconfirmed.combined_output());
     assert!(unconfirmed.code != Some(0) && !std::fs::exists(&file).unwrap());
     let saved = run(&holdfastctl_bin(), &[&save[..], &["--without-quorum".to_owned()]].concat(), "", LIMIT);
