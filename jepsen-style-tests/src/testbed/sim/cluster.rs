@@ -200,6 +200,12 @@ impl SimCluster {
         state.settings.lock().initial_cluster_state = ClusterState::Existing;
     }
 
+    /// The node must be down.
+    pub fn replace_disk(&self, index: NodeIndex, disk: FaultyDisk) {
+        self.trace.log(format!("{} gets another disk", self.region.node_name(index)));
+        *self.machine_state(index).disk.lock() = disk;
+    }
+
     /// From the next start on.
     pub fn change_settings(&self, index: NodeIndex, change: impl FnOnce(&mut Settings)) {
         change(&mut self.machine_state(index).settings.lock());

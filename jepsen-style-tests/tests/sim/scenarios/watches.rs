@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use holdfast_base::env::probe::{self, Probe};
 use holdfast_base::rt::nemesis;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
@@ -106,6 +107,37 @@ pub async fn progress_behind_queued_events(trace: Trace) {
     put_many(&cluster, 5..6, &mut acked).await;
     assert_eq!(events_before_progress.await.expect("no panic"), WATCHERS, "progress before its events");
     check_everything(&cluster, &trace, &acked).await;
+}
+
+/// A member applies more events at once than the queue of its watcher takes. The watcher gets them from the history,
+/// and later ones from its queue again, each once and in order.
+pub async fn watcher_with_full_queue(trace: Trace) {
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
+    let mut acked = Acked::new();
+    let follower = (cluster.wait_leader(None).await + 1) % 3;
+    cluster.kill(follower);
+    cluster.change_settings(follower, |settings| settings.limits.watcher_events_max = 2);
+    cluster.restart(follower);
+    put_many(&cluster, 0..5, &mut acked).await;
+    cluster.converge().await;
+    // Until the member is ready, and serves the stream itself.
+    madsim::time::sleep(Duration::from_secs(3)).await;
+    let mut keys = watch_all(&cluster, follower);
+    expect_last_write(&mut keys, &acked).await;
+
+    nemesis::set_stalled_thread(cluster.machine_id(follower), Some("apply"));
+    put_without(&cluster, follower, 5..13, &mut acked).await;
+    nemesis::set_stalled_thread(cluster.machine_id(follower), None);
+    expect_last_write(&mut keys, &acked).await;
+    assert!(probe::count(Probe::WatcherFellBehind) > 0);
+    put_many(&cluster, 13..18, &mut acked).await;
+    expect_last_write(&mut keys, &acked).await;
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+#[test]
+fn watcher_with_full_queue_under_many_seeds() {
+    under_many_seeds(watcher_with_full_queue);
 }
 
 #[test]

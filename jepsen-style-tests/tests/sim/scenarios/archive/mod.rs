@@ -1,6 +1,7 @@
 //! Scenarios in which the object store of the archive is away or has the habits of real ones, and of the secondaries
 //! that follow an archive.
 
+mod damaged;
 pub mod regions;
 pub mod replaced;
 

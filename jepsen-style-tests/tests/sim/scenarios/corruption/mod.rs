@@ -1,5 +1,7 @@
 //! Scenarios of corrupt logs and states.
 
+mod files;
+
 use std::time::Duration;
 
 use holdfast_base::env::CrashPolicy;

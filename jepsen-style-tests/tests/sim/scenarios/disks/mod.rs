@@ -1,13 +1,18 @@
 //! Scenarios of disks that are slow, hang or lose power.
 
+mod full;
+mod stale;
+mod torn;
+
 use std::time::Duration;
 
+use bytes::Bytes;
 use holdfast_base::env::CrashPolicy;
 use holdfast_base::env::probe::{self, Probe};
-use holdfast_base::rt::nemesis;
+use holdfast_base::rt::{self, nemesis};
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
-use holdfast_proto::etcdserverpb::DeleteRangeRequest;
+use holdfast_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
 use super::basic::{Acked, check_everything, put_many, put_with_timeout, put_without, read};
 use crate::under_many_seeds;
@@ -25,6 +30,19 @@ const DEFAULT_DISK_LATENCY: Duration = Duration::from_micros(1500);
 
 fn heal_disk(cluster: &SimCluster, index: NodeIndex) {
     nemesis::set_disk_latency(cluster.machine_id(index), DEFAULT_DISK_LATENCY);
+}
+
+/// One attempt to put a value of eight sectors. Returns whether it was acknowledged.
+async fn try_large_put(cluster: &SimCluster, node: NodeIndex, number: usize, acked: &mut Acked) -> bool {
+    let key = Bytes::from(format!("large-{number}"));
+    let value = Bytes::from(vec![b'v'; 4096]);
+    let request = PutRequest { key: key.clone(), value: value.clone(), ..PutRequest::default() };
+    let put = async move { rt::timeout(OUTAGE_MAX, SimCluster::kv(node).put(request)).await };
+    let is_acked = matches!(cluster.client().spawn(put).await, Ok(Ok(Ok(_))));
+    if is_acked {
+        acked.push((key, value));
+    }
+    is_acked
 }
 
 /// While the leader's disk hangs, writes through the other nodes continue, and another member leads within three

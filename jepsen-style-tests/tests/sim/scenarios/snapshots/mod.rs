@@ -1,5 +1,7 @@
 //! Scenarios of checkpoints and snapshots that meet a repair, a full disk or a slow link.
 
+mod offers;
+
 use std::path::Path;
 use std::time::Duration;
 
