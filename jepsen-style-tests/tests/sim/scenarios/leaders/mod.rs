@@ -1,5 +1,8 @@
 //! Scenarios of leaders that lose their followers, or fail to transfer their leadership.
 
+mod deposed;
+mod expiries;
+
 use std::time::Duration;
 
 use holdfast_base::rt::nemesis;

@@ -3,6 +3,7 @@
 mod deletions;
 pub mod floods;
 pub mod policy;
+mod sessions;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
