@@ -1,6 +1,7 @@
 //! Scenarios of checkpoints and snapshots that meet a repair, a full disk or a slow link.
 
 mod offers;
+mod receivers;
 
 use std::path::Path;
 use std::time::Duration;
