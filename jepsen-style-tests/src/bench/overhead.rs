@@ -115,7 +115,7 @@ fn geometric_mean(ratios: &[f64]) -> [f64; 3] {
 pub async fn measure(args: OverheadArgs) -> Result<u64, BenchError> {
     let folder = create_data_folder(&args.setup)?;
     let dataset = Dataset::new(KEYS, VALUE_BYTES, args.setup.seed);
-    let bench = Overhead { args, dataset, folder: folder.path() };
+    let mut bench = Overhead { args, dataset, folder: folder.path() };
     let (all, text) = match bench.args.feature {
         Feature::Archive => bench.archive().await?,
         Feature::Scrub => bench.scrub().await?,
@@ -206,7 +206,7 @@ impl Overhead<'_> {
     }
 
     /// Two clusters. The idle one is stopped, so that its compactions do not run during the turn of the other.
-    async fn growth(&self) -> Result<(Vec<Pairs>, String), BenchError> {
+    async fn growth(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
         let OverheadArgs { keys, value_bytes, retention_seconds, .. } = self.args;
         let [few, many] = [KEYS, keys].map(|keys| Dataset::new(keys, value_bytes, self.args.setup.seed));
         self.dataset = Arc::clone(&few);
