@@ -1,4 +1,6 @@
-//! Each rare path that the server marks with a probe must be reached by the simulator, or be listed as a gap.
+//! Each rare path that the server marks with a probe must be reached by the simulator.
+//!
+//! A path that fewer than one campaign in 20 takes needs a scenario that forces it.
 
 use holdfast_base::env::probe::Probe;
 use holdfast_jepsen::testbed::sim::{self, ActiveMutant, reached_probes};
@@ -6,34 +8,10 @@ use holdfast_jepsen::testbed::sim::{self, ActiveMutant, reached_probes};
 use crate::campaign::{kind_of, plan_of};
 use crate::seeds;
 
-/// Paths that no scenario forces, and that fewer than one campaign in 20 takes. Add a scenario, not an entry.
-const GAPS: &[Probe] = &[
-    Probe::ApplyWaitedForSpace,
-    Probe::ArchiveDamageFound,
-    Probe::DamageFoundByCheck,
-    Probe::ExpiryOfOldTerm,
-    Probe::ExpiryRepeated,
-    Probe::FileRestoredFromCopy,
-    Probe::GcInSteps,
-    Probe::IndexRecordRebuilt,
-    Probe::LogFileRewritten,
-    Probe::LogWaitedForSpace,
-    Probe::PurgedWhileSent,
-    Probe::RenewalTooLate,
-    Probe::SessionExpired,
-    Probe::SnapshotFileKept,
-    Probe::StaleDiskDetected,
-    Probe::StaleSnapshotRejected,
-    Probe::TornTailDiscarded,
-    Probe::TransferRejected,
-    Probe::UncommittedEntryDropped,
-    Probe::WatcherFellBehind,
-];
-
 const MORE_SEEDS_MAX: u64 = 300;
 
 fn missing_paths() -> Vec<&'static str> {
-    reached_probes::missing().into_iter().filter(|probe| !GAPS.contains(probe)).map(Probe::path).collect()
+    reached_probes::missing().into_iter().map(Probe::path).collect()
 }
 
 /// The seeds of a commit may miss a path by chance, so further campaigns look for the missing ones.
