@@ -47,7 +47,7 @@ async fn reconnection_under_policy(trace: Trace) {
             expect_events(&client, &mut watches).await;
             holder.unlock().await.expect("a release");
         };
-        futures::join!(waiter, disturb).0.expect("the waiter has kept its place");
+        drop(futures::join!(waiter, disturb).0.expect("the waiter has kept its place"));
     })
     .await;
 }
