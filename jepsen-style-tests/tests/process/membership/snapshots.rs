@@ -1,19 +1,17 @@
 //! The limit for the rate at which a leader sends its snapshot.
 
-use std::time::Duration;
-
 use holdfast_jepsen::testbed::process::{
     ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, http_get, metric_value, until,
 };
 use rand::Rng as _;
 
 /// Kills the follower, and writes until it needs a snapshot.
-async fn leave_behind(cluster: &mut ProcessCluster, leader: usize, follower: usize) {
-    let client = cluster.client_of(leader, WAIT_TIMEOUT);
+async fn leave_behind(cluster: &mut ProcessCluster, follower: usize) {
     cluster.kill9(follower);
+    let leader = cluster.wait_leader(Some(follower)).await;
+    let client = cluster.client_of(leader, WAIT_TIMEOUT);
     let missed = cluster.status(leader).await.expect("a status").raft_index + 1;
-    // A hold would last for a minute.
-    until(Duration::from_secs(40), "a purge", || async {
+    until(WAIT_TIMEOUT, "a purge", || async {
         client.put("key", "x").await.map_err(|error| error.to_string())?;
         let purged = metric_value(&http_get(&cluster.endpoint(leader), "/metrics").1, "holdfast_raft_purged_index");
         if purged > Some(missed as f64) { Ok(()) } else { Err(format!("{purged:?}")) }
@@ -30,11 +28,16 @@ async fn rate_limit_is_suspended_when_the_quorum_needs_the_receiver() {
     for key in 0..16 {
         cluster.client().put(key.to_string(), value.clone()).await.expect("a write");
     }
-    let leader = cluster.wait_leader(None).await;
-    leave_behind(&mut cluster, leader, (leader + 1) % 3).await;
-    cluster.spawn((leader + 1) % 3);
-    cluster.wait_for_log(leader, "snapshot transfer started").await;
-    cluster.kill9((leader + 2) % 3);
+    let receiver = (cluster.wait_leader(None).await + 1) % 3;
+    leave_behind(&mut cluster, receiver).await;
+    cluster.spawn(receiver);
+    // On a busy machine, the leader may have changed.
+    let leader = until(WAIT_TIMEOUT, "a transfer", || async {
+        let sender = (0..3).find(|node| cluster.log_text(*node).contains("snapshot transfer started"));
+        sender.ok_or_else(|| "no member has logged one".to_owned())
+    })
+    .await;
+    cluster.kill9(3 - leader - receiver);
     cluster.wait_for_log(leader, "writes wait for a quorum").await;
     let client = cluster.client_of(leader, WAIT_TIMEOUT);
     until(WAIT_TIMEOUT, "a write", || async { client.put("key", "y").await.map_err(|error| error.to_string()) }).await;
