@@ -107,7 +107,7 @@ async fn check_reports(cluster: &SimCluster, trace: &Trace, leader: NodeIndex, r
 
     let with_both = connect([removed, leader], Options::default());
     with_both.put("key", "").await.expect("the removed member marks the write as not proposed");
-    let topology = client_at(leader, TIMEOUT).topology().await.expect("a topology");
+    let topology = with_both.topology().await.expect("a topology");
     assert_eq!(topology.members.len(), 2, "{topology:?}");
     assert!(topology.warnings.iter().any(|it| it.starts_with("removed member still running")), "{topology:?}");
     assert_eq!(log_of(cluster, trace, removed).iter().filter(|line| line.starts_with(REMOVED)).count(), 1);
