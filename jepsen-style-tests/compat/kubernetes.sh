@@ -48,7 +48,7 @@ cd "$here/go/k8s"
 
 readonly packages=(storage/etcd3 storage/cacher storage/storagebackend/factory registry/generic/registry reconcilers)
 
-# Copies k8s.io/apiserver to $source, and replaces its package testserver by ours.
+# Copies k8s.io/apiserver to $source, replaces its package testserver by ours, and adds the package harness.
 copy_apiserver() {
     version=${APISERVER:-$(go list -m -f '{{.Version}}' k8s.io/apiserver)}
     source=$dir/apiserver-$version
@@ -60,7 +60,10 @@ copy_apiserver() {
         mv "$source.new" "$source"
     fi
     rm -f "$source/pkg/storage/etcd3/testserver/"*
-    cp testserver/*.go "$source/pkg/storage/etcd3/testserver/"
+    sed 's#holdfast/compat/k8s/harness#k8s.io/apiserver/harness#' testserver/test_server.go \
+        >"$source/pkg/storage/etcd3/testserver/test_server.go"
+    rm -rf "$source/harness"
+    cp -rL harness "$source/harness"
 }
 
 build_storage_tests() {

@@ -28,9 +28,9 @@ func TestFailover(t *testing.T) {
 	for i := range writes {
 		switch i {
 		case 20:
-			cluster.kill(leader)
+			cluster.Members[leader].Kill()
 		case 40:
-			cluster.start(leader)
+			cluster.Members[leader].Start()
 		}
 		a.putUntilDone(ctx, c, fmt.Sprintf("n/%02d", i))
 	}
@@ -83,17 +83,17 @@ func (a *answers) sees(ctx context.Context, c *clientv3.Client, watch clientv3.W
 func TestEndpoints(t *testing.T) {
 	cluster := startCluster(t, 3, nil)
 	a, ctx := record(t)
-	c := cluster.client(at(cluster.members[0].client))
+	c := cluster.client(at(cluster.Endpoints[0]))
 	a.to("put")(c.Put(ctx, "k", "v"))
 	a.done("sync", c.Sync(ctx))
 	a.log("%d endpoints", len(c.Endpoints()))
-	cluster.end(0, syscall.SIGTERM)
-	cluster.awaitLeader(cluster.client(at(cluster.members[1].client)))
+	cluster.Members[0].Stop(syscall.SIGTERM)
+	cluster.awaitLeader(cluster.client(at(cluster.Endpoints[1])))
 	a.to("get")(c.Get(ctx, "k"))
 
 	// Without a quorum: linearizable reads fail within the timeout, serializable ones succeed.
-	cluster.kill(1)
-	lonely := cluster.client(at(cluster.members[2].client))
+	cluster.Members[1].Kill()
+	lonely := cluster.client(at(cluster.Endpoints[2]))
 	a.to("serializable")(lonely.Get(ctx, "k", clientv3.WithSerializable()))
 	hurried, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -101,7 +101,7 @@ func TestEndpoints(t *testing.T) {
 	a.log("linearizable: answered %t", err == nil)
 	a.log("watch that requires a leader:")
 	a.end(lonely.Watch(clientv3.WithRequireLeader(ctx), "k"))
-	cluster.start(0)
+	cluster.Members[0].Start()
 	cluster.awaitLeader(lonely)
 	a.to("get")(lonely.Get(ctx, "k"))
 }

@@ -76,11 +76,11 @@ func TestMembers(t *testing.T) {
 	a.done("remove again", err)
 
 	leader := cluster.awaitLeader(c)
-	target := must(c.Status(ctx, cluster.members[(leader+1)%3].client)).Header.MemberId
-	_, err = cluster.client(at(cluster.members[leader].client)).MoveLeader(ctx, target)
+	target := must(c.Status(ctx, cluster.Endpoints[(leader+1)%3])).Header.MemberId
+	_, err = cluster.client(at(cluster.Endpoints[leader])).MoveLeader(ctx, target)
 	a.done("move the leader", err)
 	a.log("moved: %t", cluster.awaitLeader(c) == (leader+1)%3)
-	_, err = cluster.client(at(cluster.members[leader].client)).MoveLeader(ctx, target)
+	_, err = cluster.client(at(cluster.Endpoints[leader])).MoveLeader(ctx, target)
 	a.done("move it from a follower", err)
 }
 
@@ -88,7 +88,7 @@ func TestMembers(t *testing.T) {
 func TestVersion(t *testing.T) {
 	cluster := startCluster(t, 1, nil)
 	a, _ := record(t)
-	client, err := clientv3.New(clientv3.Config{Endpoints: cluster.endpoints(), RejectOldCluster: true})
+	client, err := clientv3.New(clientv3.Config{Endpoints: cluster.Endpoints, RejectOldCluster: true})
 	a.done("connect", err)
 	if err == nil {
 		_ = client.Close()

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -14,6 +13,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"holdfast/compat/etcd/harness"
 )
 
 // callLimit is far below the time for which a member lets the calls of other clients wait.
@@ -74,9 +75,9 @@ func TestRemovedMember(t *testing.T) {
 	a, ctx := record(t)
 	c := cluster.client()
 	leader := cluster.awaitLeader(c)
-	id := must(c.Status(ctx, cluster.members[(leader+1)%3].client)).Header.MemberId
+	id := must(c.Status(ctx, cluster.Endpoints[(leader+1)%3])).Header.MemberId
 	// etcd changes no member in its first seconds.
-	for admin := cluster.client(at(cluster.members[leader].client)); ; time.Sleep(time.Second) {
+	for admin := cluster.client(at(cluster.Endpoints[leader])); ; time.Sleep(time.Second) {
 		if _, err := admin.MemberRemove(ctx, id); err == nil || ctx.Err() != nil {
 			break
 		}
@@ -96,7 +97,7 @@ func holdfastOnly(t *testing.T) func(c *cluster, args ...string) *exec.Cmd {
 		t.Skip("etcd lacks this feature")
 	}
 	return func(c *cluster, args ...string) *exec.Cmd {
-		return exec.Command(server+"ctl", append(args, "--endpoints", strings.Join(c.endpoints(), ","))...)
+		return exec.Command(server+"ctl", append(args, "--endpoints", strings.Join(c.Endpoints, ","))...)
 	}
 }
 
@@ -105,7 +106,7 @@ func succeed(t *testing.T, command func() *exec.Cmd) {
 	for begun := time.Now(); ; time.Sleep(100 * time.Millisecond) {
 		if output, err := command().CombinedOutput(); err == nil {
 			return
-		} else if time.Since(begun) > startLimit {
+		} else if time.Since(begun) > harness.StepTimeout {
 			t.Fatalf("%v: %s", err, output)
 		}
 	}
@@ -113,27 +114,17 @@ func succeed(t *testing.T, command func() *exec.Cmd) {
 
 // join starts one more member, and returns when it answers.
 func (c *cluster) join(ctx context.Context, add func(context.Context, []string) (*clientv3.MemberAddResponse, error), flags ...string) {
-	ports := freePorts(c.t, 2)
-	client, peer := fmt.Sprintf("http://127.0.0.1:%d", ports[0]), fmt.Sprintf("http://127.0.0.1:%d", ports[1])
-	must(add(ctx, []string{peer}))
-	first, folder := c.members[0].args, c.t.TempDir()
-	args := append([]string{
-		"--name", "new", "--data-dir", filepath.Join(folder, "new"),
-		"--listen-client-urls", client, "--advertise-client-urls", client,
-		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster-state", "existing",
-		"--initial-cluster", first[slices.Index(first, "--initial-cluster")+1] + ",new=" + peer,
-	}, flags...)
-	c.members = append(c.members, &member{name: "new", client: client, args: args, log: filepath.Join(folder, "new.log")})
-	c.start(len(c.members) - 1)
-	c.t.Cleanup(c.stop)
-	must(c.client().Status(ctx, client))
+	m := c.NewMember()
+	must(add(ctx, []string{m.PeerURL}))
+	c.StartMember(m, []string{"etcd", "--initial-cluster-state", "existing"}, flags...)
+	must(c.client().Status(ctx, m.Endpoint))
 }
 
 // TestMembersThatCannotServe: no call fails, whatever the state of one endpoint.
 func TestMembersThatCannotServe(t *testing.T) {
 	ctl := holdfastOnly(t)
 	// The other members cannot reach one that listens here.
-	elsewhere := []string{"--listen-peer-urls", fmt.Sprintf("http://127.0.0.1:%d", freePorts(t, 1)[0])}
+	elsewhere := []string{"--listen-peer-urls", "http://" + harness.FreeAddress()}
 	for _, state := range []string{"learner", "standby", "witness", "joining", "no leader since its start", "game day"} {
 		t.Run(state, func(t *testing.T) {
 			running = t
@@ -152,10 +143,10 @@ func TestMembersThatCannotServe(t *testing.T) {
 			case "joining":
 				cluster.join(ctx, c.MemberAdd, elsewhere...)
 			case "no leader since its start":
-				cluster.end(follower, syscall.SIGTERM)
-				cluster.members[follower].args = append(cluster.members[follower].args, elsewhere...)
-				cluster.start(follower)
-				must(cluster.client().Status(ctx, cluster.members[follower].client))
+				cluster.Members[follower].Stop(syscall.SIGTERM)
+				cluster.Members[follower].Command = append(cluster.Members[follower].Command, elsewhere...)
+				cluster.Members[follower].Start()
+				must(cluster.client().Status(ctx, cluster.Endpoints[follower]))
 			case "game day":
 				gameday := ctl(cluster, "gameday", "member", "--max-gap", "10s")
 				progress := must(gameday.StderrPipe())
@@ -195,8 +186,8 @@ func TestRateLimit(t *testing.T) {
 	if !errors.Is(err, rpctypes.ErrTooManyRequests) {
 		t.Errorf("not ErrTooManyRequests: %v", err)
 	}
-	cluster.kill(0)
-	cluster.start(0)
+	cluster.Members[0].Kill()
+	cluster.Members[0].Start()
 	cluster.awaitLeader(c)
 	time.Sleep(3 * time.Second)
 	must(c.Put(ctx, "app/k", "v"))

@@ -1,4 +1,10 @@
-// Package harness has what the test programs of this module share. Its functions end the program on an error.
+// Package harness starts clusters for all tests in Go, and has what else they share. A function that returns no error
+// ends the program on one.
+//
+// It does not use `holdfast dev`, because the same tests run on etcd, and some put a proxy between the members.
+//
+// The module k8s has this folder as a symbolic link, because requiring this module would change the versions of
+// Kubernetes' dependencies. So the package may import only what k8s.io/apiserver requires too.
 package harness
 
 import "log"

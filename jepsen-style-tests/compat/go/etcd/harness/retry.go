@@ -25,14 +25,20 @@ func Request[T any](call func(context.Context) (T, error)) (T, error) {
 	return call(ctx)
 }
 
-// Retry repeats a request until it succeeds. It ends the program after StepTimeout.
-func Retry[T any](goal string, call func(context.Context) (T, error)) T {
+// Await repeats a request until it succeeds. It returns the last error after StepTimeout.
+func Await[T any](call func(context.Context) (T, error)) (T, error) {
 	for deadline := Now() + StepTimeout; ; time.Sleep(PollInterval) {
-		value, err := Request(call)
-		if err == nil {
-			return value
-		} else if Now() > deadline {
-			log.Fatalf("timeout: %s: %v", goal, err)
+		if value, err := Request(call); err == nil || Now() > deadline {
+			return value, err
 		}
 	}
+}
+
+// Retry is like Await, but ends the program after StepTimeout.
+func Retry[T any](goal string, call func(context.Context) (T, error)) T {
+	value, err := Await(call)
+	if err != nil {
+		log.Fatalf("timeout: %s: %v", goal, err)
+	}
+	return value
 }

@@ -41,13 +41,10 @@ func newMigration(timeout time.Duration, flags ...string) *migration {
 	ca := NewAuthority(*folder)
 	m := &migration{ca: ca, root: ca.Client("root"), app: ca.Client("app"), anonymous: ca.Client("anonymous")}
 	m.timeout, flags = timeout, append(flags, ca.ServerFlags()...)
-	m.etcd = NewCluster(*folder, "etcd", "https").Start(func(int) []string {
-		return append([]string{*etcdProgram, "--quota-backend-bytes", fmt.Sprint(8 << 30)}, flags...)
-	})
-	m.holdfast = NewCluster(*folder, "holdfast", "https").Start(func(number int) []string {
-		program := filepath.Join(*binFolder, "holdfast")
-		return append([]string{program, "serve", "--zone", fmt.Sprint("z", number)}, flags...)
-	})
+	m.etcd = NewCluster(*folder, "etcd", "https", 3)
+	m.etcd.Start(*etcdProgram, append(flags, "--quota-backend-bytes", fmt.Sprint(8<<30))...)
+	m.holdfast = NewCluster(*folder, "holdfast", "https", 3)
+	m.holdfast.StartHoldfast(*binFolder, flags...)
 	for _, c := range []*Cluster{m.etcd, m.holdfast} {
 		c.Root = connect(c.Endpoints, m.root, "").Client
 		c.Leader()

@@ -93,6 +93,7 @@ func (r *round) startClients() {
 // restart kills members, and starts them again a moment later.
 func (r *round) restart(victims []*Member) {
 	for _, m := range victims {
+		log.Println("killing", m.Name)
 		m.Kill()
 		r.kills++
 	}

@@ -31,7 +31,7 @@ type cluster struct {
 }
 
 func newCluster(name string) *cluster {
-	c := &cluster{Cluster: NewCluster(*folder, name, "http")}
+	c := &cluster{Cluster: NewCluster(*folder, name, "http", 3)}
 	for _, callee := range c.Members {
 		callee.PeerURL = newProxy(callee.ListenPeerURL, func(connection net.Conn) gate {
 			// Only when needed, because the search is slow.
@@ -63,10 +63,7 @@ func (c *cluster) startHoldfast(initArgs ...string) *cluster {
 		log.Println(c.Name, "keeps a short log, so that members need snapshots")
 		flags = append(flags, "--snapshot-count", "50", "--snapshot-catchup-entries", "10")
 	}
-	c.Start(func(number int) []string {
-		program := filepath.Join(*binFolder, "holdfast")
-		return append([]string{program, "serve", "--zone", fmt.Sprint("z", number)}, flags...)
-	})
+	c.StartHoldfast(*binFolder, flags...)
 	if c.NeedsInit {
 		Retry("a new cluster", func(context.Context) ([]byte, error) {
 			return c.control(append([]string{"init"}, initArgs...)...)
@@ -120,9 +117,8 @@ func (c *cluster) awaitWrites() {
 }
 
 func (c *cluster) killAll() {
-	for _, m := range c.Members {
-		m.Kill()
-	}
+	log.Println("killing", c.Name)
+	c.Kill()
 }
 
 func (c *cluster) startAll() {

@@ -20,7 +20,7 @@ import (
 // recordCutover starts the traffic at etcd, and moves it to Holdfast during faults in both clusters.
 func recordCutover(p profile) *history {
 	etcd, holdfast := newCluster("etcd"), newCluster("holdfast").startHoldfast()
-	etcd.Start(func(int) []string { return append([]string{*etcdProgram}, progressFlags...) })
+	etcd.Start(*etcdProgram, progressFlags...)
 	load := startTraffic(p, etcd)
 	// Holdfast may repeat a compaction of etcd later, and serves the old revisions meanwhile. The model forbids that.
 	load.stopCompactions()

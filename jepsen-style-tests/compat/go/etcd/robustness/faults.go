@@ -27,6 +27,7 @@ func restart(c *cluster) { stopAndStart(c.Victims()[:1], syscall.SIGTERM) }
 
 func stopAndStart(victims []*Member, signal syscall.Signal) {
 	for _, m := range victims {
+		log.Printf("stopping %s: %v", m.Name, signal)
 		m.Stop(signal)
 	}
 	sleepDuringFault()

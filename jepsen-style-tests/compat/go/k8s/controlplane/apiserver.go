@@ -16,7 +16,6 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -24,7 +23,7 @@ import (
 	"k8s.io/client-go/metadata"
 	"k8s.io/client-go/rest"
 
-	"holdfast/compat/k8s/testserver"
+	"holdfast/compat/k8s/harness"
 )
 
 // Time for an API server to start: it reads all objects first.
@@ -90,7 +89,8 @@ func NewAPIServer(binary, folder string, files Credentials, storage []string) (*
 	if err := os.MkdirAll(folder, 0o755); err != nil {
 		return nil, err
 	}
-	port := testserver.FreePorts(1)[0]
+	address := harness.FreeAddress()
+	_, port, _ := strings.Cut(address, ":")
 	server := &APIServer{
 		Kubeconfig: filepath.Join(folder, "kubeconfig"),
 		Storage:    storage,
@@ -99,7 +99,7 @@ func NewAPIServer(binary, folder string, files Credentials, storage []string) (*
 	}
 	// The server generates its own certificate.
 	server.Config = &rest.Config{
-		Host:            fmt.Sprintf("https://127.0.0.1:%d", port),
+		Host:            "https://" + address,
 		TLSClientConfig: rest.TLSClientConfig{Insecure: true, CertFile: files.certificate, KeyFile: files.key},
 		QPS:             -1,
 	}
@@ -117,7 +117,7 @@ func NewAPIServer(binary, folder string, files Credentials, storage []string) (*
 		"--event-ttl", "30s",
 		"--bind-address", "127.0.0.1",
 		"--advertise-address", "127.0.0.1",
-		"--secure-port", fmt.Sprint(port),
+		"--secure-port", port,
 		"--cert-dir", folder,
 		"--client-ca-file", files.certificate,
 		"--authorization-mode", "RBAC",
@@ -136,7 +136,7 @@ func (s *APIServer) Start(ctx context.Context) error {
 	if s.Overrides != "" {
 		flags = append(flags, "--etcd-servers-overrides", s.Overrides)
 	}
-	process, err := startProcess(s.binary, filepath.Join(s.folder, "log"), flags...)
+	process, err := harness.StartProcess(s.binary, filepath.Join(s.folder, "log"), flags...)
 	if err != nil {
 		return err
 	}
@@ -205,17 +205,4 @@ func (s *APIServer) Stop() {
 		s.process.Wait()
 		s.process = nil
 	}
-}
-
-// startProcess starts a program that appends its output to a file. The kernel kills it when this process ends.
-func startProcess(binary, log string, arguments ...string) (*exec.Cmd, error) {
-	output, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-	if err != nil {
-		return nil, err
-	}
-	defer output.Close()
-	process := exec.Command(binary, arguments...)
-	process.Stdout, process.Stderr = output, output
-	process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	return process, process.Start()
 }

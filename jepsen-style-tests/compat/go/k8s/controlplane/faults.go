@@ -2,10 +2,10 @@ package main
 
 import (
 	"context"
-	"fmt"
-	"os"
 	"syscall"
 	"time"
+
+	"holdfast/compat/k8s/harness"
 )
 
 // fault is injected when this fraction of the objects has been created.
@@ -25,39 +25,19 @@ func (p *controlPlane) faults() []fault {
 	}
 }
 
-func (p *controlPlane) leader(ctx context.Context) (int, error) {
-	for i, endpoint := range p.cluster.Endpoints() {
-		status, err := p.etcd.Status(ctx, endpoint)
-		if err != nil {
-			return 0, err
-		}
-		if status.Leader == status.Header.MemberId {
-			return i, nil
-		}
-	}
-	return 0, fmt.Errorf("no leader")
-}
-
-func (p *controlPlane) killLeader(ctx context.Context) error {
-	leader, err := p.leader(ctx)
-	if err != nil {
-		return err
-	}
-	p.cluster.Stop(leader, os.Kill)
+func (p *controlPlane) killLeader(context.Context) error {
+	leader := p.cluster.Leader()
+	leader.Kill()
 	time.Sleep(5 * time.Second)
-	if err := p.cluster.Start(leader); err != nil {
-		return err
-	}
-	return p.cluster.WaitReady(leader, nil)
+	leader.Start()
+	return harness.AwaitReady(nil, leader)
 }
 
 func (p *controlPlane) restartMembers(context.Context) error {
-	for i := range members {
-		p.cluster.Stop(i, syscall.SIGTERM)
-		if err := p.cluster.Start(i); err != nil {
-			return err
-		}
-		if err := p.cluster.WaitReady(i, nil); err != nil {
+	for _, member := range p.cluster.Members {
+		member.Stop(syscall.SIGTERM)
+		member.Start()
+		if err := harness.AwaitReady(nil, member); err != nil {
 			return err
 		}
 	}
@@ -66,11 +46,11 @@ func (p *controlPlane) restartMembers(context.Context) error {
 
 // compact removes all history, like an operator with etcdctl. The API servers also compact periodically.
 func (p *controlPlane) compact(ctx context.Context) error {
-	current, err := p.etcd.Get(ctx, "revision")
+	current, err := p.cluster.Root.Get(ctx, "revision")
 	if err != nil {
 		return err
 	}
-	_, err = p.etcd.Compact(ctx, current.Header.Revision)
+	_, err = p.cluster.Root.Compact(ctx, current.Header.Revision)
 	return err
 }
 

@@ -23,7 +23,7 @@ import (
 	"k8s.io/client-go/metadata"
 	"k8s.io/klog/v2"
 
-	"holdfast/compat/k8s/testserver"
+	"holdfast/compat/k8s/harness"
 )
 
 const (
@@ -38,8 +38,7 @@ type controlPlane struct {
 	started  time.Time
 
 	credentials Credentials
-	cluster     *testserver.Cluster
-	etcd        *clientv3.Client
+	cluster     *harness.Cluster
 	servers     []*APIServer
 	clients     []dynamic.Interface
 	metadata    []metadata.Interface
@@ -107,20 +106,16 @@ func (p *controlPlane) report(format string, values ...any) {
 }
 
 func (p *controlPlane) start(ctx context.Context, store string, servers int) error {
-	p.cluster = testserver.NewCluster(filepath.Join(p.binaries, store), p.folder, "http", members)
-	err := p.cluster.StartAll(nil)
-	if err != nil {
+	var err error
+	if p.cluster, err = p.startStore("store", store, ""); err != nil {
 		return err
 	}
 	if p.credentials, err = NewCredentials(p.folder); err != nil {
 		return err
 	}
-	if p.etcd, err = connect(p.cluster.Endpoints()); err != nil {
-		return err
-	}
 	for i := range servers {
 		binary, folder := filepath.Join(p.binaries, "kube-apiserver"), filepath.Join(p.folder, fmt.Sprintf("apiserver%d", i))
-		server, err := NewAPIServer(binary, folder, p.credentials, p.cluster.Endpoints())
+		server, err := NewAPIServer(binary, folder, p.credentials, p.cluster.Endpoints)
 		if err != nil {
 			return err
 		}
@@ -132,12 +127,25 @@ func (p *controlPlane) start(ctx context.Context, store string, servers int) err
 		}
 	}
 	p.kubectl = &Kubectl{binary: filepath.Join(p.binaries, "kubectl"), server: p.servers[0]}
-	status, err := p.etcd.Status(ctx, p.cluster.Endpoints()[0])
+	status, err := p.cluster.Root.Status(ctx, p.cluster.Endpoints[0])
 	if err != nil {
 		return err
 	}
 	p.report("%d members of version %s and %d API servers ready", members, status.Version, len(p.servers))
 	return nil
+}
+
+// startStore starts an empty cluster, or an etcd with the data of a snapshot.
+func (p *controlPlane) startStore(name, program, snapshot string) (*harness.Cluster, error) {
+	cluster := harness.NewCluster(p.folder, name, "http", members)
+	if snapshot != "" {
+		if err := cluster.Restore(filepath.Join(p.binaries, "etcdutl"), snapshot); err != nil {
+			return nil, err
+		}
+	}
+	cluster.Start(filepath.Join(p.binaries, program), "--log-level", "warn")
+	cluster.Root = harness.Must(connect(cluster.Endpoints))
+	return cluster, harness.AwaitReady(nil, cluster.Members...)
 }
 
 func connect(endpoints []string) (*clientv3.Client, error) {
@@ -149,7 +157,7 @@ func (p *controlPlane) stop() {
 		server.Stop()
 	}
 	if p.cluster != nil {
-		p.cluster.Close()
+		p.cluster.Kill()
 	}
 }
 
@@ -229,7 +237,7 @@ func (p *controlPlane) check(ctx context.Context, workload *Workload, mirrors [2
 	if counted != len(listed) {
 		return fmt.Errorf("wrong number of objects in kubectl: %d instead of %d", counted, len(listed))
 	}
-	if err := checkReplicas(ctx, p.etcd); err != nil {
+	if err := checkReplicas(ctx, p.cluster.Root); err != nil {
 		return err
 	}
 	p.report("kubectl: %d objects in pages; hashes of all members are equal", counted)

@@ -11,10 +11,9 @@ import (
 	"strings"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"k8s.io/client-go/rest"
 
-	"holdfast/compat/k8s/testserver"
+	"holdfast/compat/k8s/harness"
 )
 
 const (
@@ -22,11 +21,8 @@ const (
 	podKeys           = "/registry/pods/"
 )
 
-// store is a cluster and a client of it.
-type store struct {
-	*testserver.Cluster
-	client *clientv3.Client
-}
+// store is a cluster with a client.
+type store = *harness.Cluster
 
 // migration follows docs/operate/kubernetes.md and docs/operate/scaling.md.
 type migration struct {
@@ -64,15 +60,15 @@ func (m *migration) run(ctx context.Context, objects int, fail func(error)) erro
 	if err != nil {
 		return err
 	}
-	defer first.Close()
-	if err := m.moveIn(ctx, store{m.cluster, m.etcd}, first); err != nil {
+	defer first.Kill()
+	if err := m.moveIn(ctx, m.cluster, first); err != nil {
 		return fmt.Errorf("move from etcd: %w", err)
 	}
 	second, err := m.startStore("second", holdfastProgram, "")
 	if err != nil {
 		return err
 	}
-	defer second.Close()
+	defer second.Kill()
 	if err := m.splitOffPods(ctx, first, second); err != nil {
 		return fmt.Errorf("move of the pods: %w", err)
 	}
@@ -140,19 +136,19 @@ func (m *migration) startClients(ctx context.Context, fail func(error)) (stopCon
 }
 
 func (m *migration) moveIn(ctx context.Context, etcd, holdfast store) error {
-	redirect := func(server *APIServer) { server.Storage = holdfast.Endpoints() }
+	redirect := func(server *APIServer) { server.Storage = holdfast.Endpoints }
 	return m.move(ctx, etcd, holdfast, "", redirect, func() error {
 		if err := checkLeasesExpire(ctx, etcd, holdfast); err != nil {
 			return err
 		}
-		etcd.Close()
+		etcd.Kill()
 		m.report("the moved leases of events have expired; etcd stopped")
 		return nil
 	})
 }
 
 func (m *migration) splitOffPods(ctx context.Context, first, second store) error {
-	redirect := func(server *APIServer) { server.Overrides = "/pods#" + strings.Join(second.Endpoints(), ";") }
+	redirect := func(server *APIServer) { server.Overrides = "/pods#" + strings.Join(second.Endpoints, ";") }
 	return m.move(ctx, first, second, podKeys, redirect, func() error {
 		return errors.Join(
 			m.ctl(ctx, first, "switch", "on", "prefix-writes", "--prefix", podKeys),
@@ -165,7 +161,7 @@ func (m *migration) splitOffPods(ctx context.Context, first, second store) error
 // the source after the cut-over.
 func (m *migration) move(ctx context.Context, source, target store, prefix string, redirect func(*APIServer),
 	retire func() error) error {
-	from := []string{"--from", strings.Join(source.Endpoints(), ",")}
+	from := []string{"--from", strings.Join(source.Endpoints, ",")}
 	if prefix != "" {
 		from = append(from, "--prefix", prefix)
 	}
@@ -193,7 +189,7 @@ func (m *migration) move(ctx context.Context, source, target store, prefix strin
 		retire,
 		func() error { return m.ctl(ctx, target, "migrate", "finish") },
 		func() error { return m.waitForCompaction(ctx, target) },
-		func() error { return checkReplicas(ctx, target.client) },
+		func() error { return checkReplicas(ctx, target.Root) },
 	} {
 		if err := step(); err != nil {
 			return err
@@ -221,19 +217,19 @@ func (m *migration) goBack(ctx context.Context, holdfast store) error {
 		server.Stop()
 	}
 	snapshot := filepath.Join(m.folder, "snapshot.db")
-	if err := save(ctx, holdfast.Endpoints()[0], snapshot); err != nil {
+	if err := save(ctx, holdfast.Endpoints[0], snapshot); err != nil {
 		return err
 	}
 	etcd, err := m.startStore("back", etcdProgram, snapshot)
 	if err != nil {
 		return err
 	}
-	defer etcd.Close()
+	defer etcd.Kill()
 	if err := compareKeys(ctx, etcd, holdfast, "", 0); err != nil {
 		return err
 	}
-	holdfast.Close()
-	m.servers[0].Storage = etcd.Endpoints()
+	holdfast.Kill()
+	m.servers[0].Storage = etcd.Endpoints
 	if err := m.servers[0].Restart(ctx); err != nil {
 		return err
 	}
@@ -244,28 +240,9 @@ func (m *migration) goBack(ctx context.Context, holdfast store) error {
 	return nil
 }
 
-// startStore starts an empty cluster, or an etcd with the data of a snapshot.
-func (m *migration) startStore(name, program, snapshot string) (store, error) {
-	folder := filepath.Join(m.folder, name)
-	cluster := testserver.NewCluster(filepath.Join(m.binaries, program), folder, "http", members)
-	err := os.Mkdir(folder, 0o755)
-	if err == nil && snapshot != "" {
-		err = cluster.Restore(filepath.Join(m.binaries, "etcdutl"), snapshot)
-	}
-	if err == nil {
-		err = cluster.StartAll(nil)
-	}
-	if err != nil {
-		cluster.Close()
-		return store{}, err
-	}
-	client, err := connect(cluster.Endpoints())
-	return store{cluster, client}, err
-}
-
 func (m *migration) ctlCommand(ctx context.Context, cluster store, arguments ...string) *exec.Cmd {
 	command := exec.CommandContext(ctx, filepath.Join(m.binaries, "holdfastctl"), arguments...)
-	command.Env = append(os.Environ(), "HOLDFASTCTL_ENDPOINTS="+strings.Join(cluster.Endpoints(), ","))
+	command.Env = append(os.Environ(), "HOLDFASTCTL_ENDPOINTS="+strings.Join(cluster.Endpoints, ","))
 	return command
 }
 

@@ -141,18 +141,18 @@ func (m *migration) checkPods(ctx context.Context) error {
 
 // waitForCompaction waits until the API servers have compacted the present revision of the first store, in all stores.
 func (m *migration) waitForCompaction(ctx context.Context, stores ...store) error {
-	current, err := stores[0].client.Get(ctx, podKeys)
+	current, err := stores[0].Root.Get(ctx, podKeys)
 	if err != nil {
 		return err
 	}
 	revision := current.Header.Revision
 	for _, store := range stores {
 		err := eventually(ctx, cleanupTimeout, func() error {
-			_, err := store.client.Get(ctx, podKeys, clientv3.WithRev(revision))
+			_, err := store.Root.Get(ctx, podKeys, clientv3.WithRev(revision))
 			if errors.Is(err, rpctypes.ErrCompacted) {
 				return nil
 			}
-			return errors.Join(fmt.Errorf("revision not compacted: %d at %s", revision, store.Endpoints()), err)
+			return errors.Join(fmt.Errorf("revision not compacted: %d at %s", revision, store.Endpoints), err)
 		})
 		if err != nil {
 			return err
@@ -178,7 +178,7 @@ func (m *migration) compareAtCutover(ctx context.Context, source, target store, 
 func compareKeys(ctx context.Context, source, target store, prefix string, revision int64) error {
 	var keys [2]map[string]string
 	for i, store := range []store{source, target} {
-		found, err := store.client.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithRev(revision))
+		found, err := store.Root.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithRev(revision))
 		if err != nil {
 			return err
 		}
@@ -193,12 +193,12 @@ func compareKeys(ctx context.Context, source, target store, prefix string, revis
 
 // checkLeasesExpire waits until the leases of the fenced source are gone from the target. No client renews them.
 func checkLeasesExpire(ctx context.Context, source, target store) error {
-	moved, err := source.client.Leases(ctx)
+	moved, err := source.Root.Leases(ctx)
 	if err != nil || len(moved.Leases) == 0 {
 		return errors.Join(errors.New("no leases found at the source"), err)
 	}
 	return eventually(ctx, cleanupTimeout, func() error {
-		present, err := target.client.Leases(ctx)
+		present, err := target.Root.Leases(ctx)
 		if err != nil {
 			return err
 		}

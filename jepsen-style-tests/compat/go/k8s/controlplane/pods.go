@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"path/filepath"
 	"time"
+
+	"holdfast/compat/k8s/harness"
 )
 
 const (
@@ -68,7 +70,7 @@ func (p *controlPlane) runPods(ctx context.Context, pods int) error {
 		}
 		p.report("%s: %d pods running after %.0f s", step.what, step.pods, time.Since(began).Seconds())
 	}
-	if err := checkReplicas(ctx, p.etcd); err != nil {
+	if err := checkReplicas(ctx, p.cluster.Root); err != nil {
 		return err
 	}
 	fmt.Printf("\nPASSED: a deployment of %d pods, no pod assigned twice, no node lost\n", pods)
@@ -103,7 +105,8 @@ func (p *controlPlane) startControllers(more ...string) (stop func(), err error)
 		}
 	}
 	for name, flags := range programs {
-		process, err := startProcess(filepath.Join(p.binaries, name), filepath.Join(p.folder, name+".log"), flags...)
+		logFile := filepath.Join(p.folder, name+".log")
+		process, err := harness.StartProcess(filepath.Join(p.binaries, name), logFile, flags...)
 		if err != nil {
 			return stop, err
 		}

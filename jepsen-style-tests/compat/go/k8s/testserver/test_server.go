@@ -1,5 +1,5 @@
 // Package testserver replaces the package of the same name in k8s.io/apiserver, so that Kubernetes' storage tests run
-// against processes instead of an embedded etcd. kubernetes.sh copies its files over the original.
+// against processes instead of an embedded etcd. kubernetes.sh copies it over the original.
 //
 //	TEST_ETCD=path       the server: etcd, or holdfast called etcd
 //	TEST_ETCD_MEMBERS=3  number of members of each cluster
@@ -17,16 +17,15 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
+
+	"holdfast/compat/k8s/harness"
 )
 
 // T is the part of testing.TB that this package and its callers use.
 type T interface {
-	Cleanup(func())
-	Failed() bool
+	harness.Test
 	Fatal(args ...any)
 	Helper()
-	Logf(format string, args ...any)
-	TempDir() string
 }
 
 // NewTestConfig returns a configuration that a test may change before it passes it to RunEtcd. RunEtcd applies the
@@ -36,7 +35,6 @@ func NewTestConfig(t T) *embed.Config {
 	client := url.URL{Scheme: "http", Host: "localhost"}
 	config.ListenClientUrls = []url.URL{client}
 	config.AdvertiseClientUrls = []url.URL{client}
-	config.Dir = t.TempDir()
 	return config
 }
 
@@ -64,20 +62,13 @@ func RunEtcd(t T, settings ...any) *kubernetes.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cluster := NewCluster(os.Getenv("TEST_ETCD"), config.Dir, config.ListenClientUrls[0].Scheme, members, flags(config)...)
-	t.Cleanup(func() {
-		cluster.Close()
-		for i := range members {
-			if text, err := os.ReadFile(cluster.LogFile(i)); err == nil && t.Failed() {
-				t.Logf("last log lines of m%d:\n%s", i, text[max(0, len(text)-1000):])
-			}
-		}
-	})
-	if err := cluster.StartAll(tls); err != nil {
+	cluster := harness.NewTestCluster(t, config.ListenClientUrls[0].Scheme, members)
+	cluster.Start(os.Getenv("TEST_ETCD"), flags(config)...)
+	if err := harness.AwaitReady(tls, cluster.Members...); err != nil {
 		t.Fatal(err)
 	}
 	client, err := kubernetes.New(clientv3.Config{
-		Endpoints:   cluster.Endpoints(),
+		Endpoints:   cluster.Endpoints,
 		TLS:         tls,
 		DialTimeout: 10 * time.Second,
 		Logger:      zap.NewNop(),
@@ -95,7 +86,7 @@ func RunEtcd(t T, settings ...any) *kubernetes.Client {
 
 // flags converts the settings that tests change.
 func flags(config *embed.Config) []string {
-	var flags []string
+	flags := []string{"--log-level", "warn"}
 	if interval := config.WatchProgressNotifyInterval; interval > 0 {
 		flags = append(flags, "--watch-progress-notify-interval", interval.String())
 	}
