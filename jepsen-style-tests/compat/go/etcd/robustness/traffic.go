@@ -46,7 +46,7 @@ var profiles = []profile{
 // cluster with their open watches.
 type workload struct {
 	profile           profile
-	proxies           []*proxy
+	proxies           []*Proxy
 	endpoints         []string
 	clients           *client.ClientSet
 	stop              chan struct{}
@@ -61,8 +61,8 @@ func startTraffic(p profile, c *cluster) *workload {
 	traffic.RequestTimeout, traffic.WatchTimeout = clientTimeout, clientTimeout
 	w := &workload{profile: p, stop: make(chan struct{}), lastRevision: make(chan int64, 1)}
 	for _, endpoint := range c.Endpoints {
-		front := newProxy(endpoint, openGate)
-		w.proxies, w.endpoints = append(w.proxies, front), append(w.endpoints, front.url)
+		front := NewProxy(RouteTo(endpoint), OpenGate)
+		w.proxies, w.endpoints = append(w.proxies, front), append(w.endpoints, "http://"+front.Address)
 	}
 	c.Leader()
 	ctx, logger, ids := context.Background(), zap.NewNop(), identity.NewIDProvider()
@@ -90,7 +90,7 @@ func startTraffic(p profile, c *cluster) *workload {
 // moveClients leads one of the clients' endpoints to another cluster.
 func (w *workload) moveClients(endpoint int, target *cluster) {
 	log.Println("moving clients to", target.Members[endpoint].Name)
-	w.proxies[endpoint].moveTo(target.Endpoints[endpoint])
+	w.proxies[endpoint].MoveTo(target.Endpoints[endpoint])
 }
 
 func (w *workload) startCompactions() {

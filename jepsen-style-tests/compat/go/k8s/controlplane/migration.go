@@ -107,9 +107,7 @@ func (m *migration) fill(ctx context.Context, objects int) (err error) {
 func (m *migration) startClients(ctx context.Context, fail func(error)) (stopControllers func(), err error) {
 	stopControllers = func() {}
 	config := rest.CopyConfig(m.servers[0].Config)
-	if config.Host, err = startBalancer(ctx, m.servers); err != nil {
-		return stopControllers, err
-	}
+	config.Host = startBalancer(m.servers)
 	if m.kubelets, err = StartKubelets(ctx, config, simulatedNodes); err != nil {
 		return stopControllers, err
 	}
