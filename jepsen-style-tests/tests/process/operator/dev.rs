@@ -135,7 +135,7 @@ async fn dev_cluster_on_free_ports_restarts_and_leaves_no_member() {
     let endpoints = first.line["endpoints"].clone();
     assert_eq!(endpoints.as_array().unwrap().len(), 3);
     first.ctl(0, "put key value");
-    expect_failure(folder.path(), "--client-port 0", 1, "port unavailable");
+    expect_failure(folder.path(), "--client-port 0", 1, "data directory in use");
     signal("STOP", &first.line["pids"][2]);
     first.end("KILL").await;
 
@@ -158,6 +158,10 @@ async fn dev_member_waits_for_init_and_takes_further_flags() {
     let folder = tempfile::tempdir().unwrap();
     let flags = ["--members", "1", "--wait-for-init", "--", "--zone", "attic", "--log-outputs", "stdout"];
     let waiting = JsonDev::start(folder.path(), &flags).await;
+    let record = || std::fs::read(folder.path().join("holdfast-dev/ports.json")).unwrap();
+    let recorded = record();
+    expect_failure(folder.path(), "--client-port 0", 1, "data directory in use");
+    assert_eq!(record(), recorded);
     assert_eq!(waiting.end("TERM").await.code(), Some(0));
 
     let dev = JsonDev::start(folder.path(), &flags).await;
@@ -179,4 +183,7 @@ fn dev_rejects_bad_input() {
     ] {
         expect_failure(folder.path(), flags, code, text);
     }
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let flags = format!("--members 1 --client-port {}", taken.local_addr().unwrap().port());
+    expect_failure(folder.path(), &flags, 1, "port unavailable");
 }

@@ -27,6 +27,7 @@ use self::process::ReadySocket;
 use super::signals::StopSignals;
 use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, print};
 
+const LOCK_FILE: &str = "LOCK";
 /// How long `--json` waits for the members.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the members may take to stop. A paused member never does.
@@ -41,6 +42,8 @@ pub fn command() -> Command {
 enum DevError {
     #[error("--data-dir {}: {source}", path.display())]
     DataDir { path: PathBuf, source: io::Error },
+    #[error("data directory in use: another `holdfast dev` runs in {}; stop it, or use another --data-dir", .0.display())]
+    InUse(PathBuf),
     #[error(transparent)]
     Ports(#[from] PortsError),
     #[error("start failed: {0}")]
@@ -56,7 +59,7 @@ impl DevError {
         match self {
             Self::Ports(PortsError::Unavailable { .. } | PortsError::Record { .. }) => EXIT_START_FAILED,
             Self::DataDir { .. } | Self::Ports(_) => EXIT_USAGE,
-            Self::Start(_) | Self::MemberEnded(_) | Self::NotReady => EXIT_START_FAILED,
+            Self::InUse(_) | Self::Start(_) | Self::MemberEnded(_) | Self::NotReady => EXIT_START_FAILED,
         }
     }
 }
@@ -84,6 +87,11 @@ async fn run_cluster(options: &DevOptions) -> Result<u8, DevError> {
     let requested = ports::requested(options.members, options.client_port)?;
     let data_dir = create_data_dir(&options.data_dir)
         .map_err(|source| DevError::DataDir { path: options.data_dir.clone(), source })?;
+    // Before the ports, because a second process would replace their record.
+    let _lock = RealDisk.lock(&data_dir.join(LOCK_FILE)).map_err(|source| match source.kind() {
+        io::ErrorKind::WouldBlock => DevError::InUse(data_dir.clone()),
+        _ => DevError::DataDir { path: data_dir.clone(), source },
+    })?;
     let reserved = ports::reserve(&data_dir, requested)?;
     let plans = plan::plans(options, &data_dir, &reserved.members);
     let mut signals = StopSignals::install()?;
@@ -248,10 +256,20 @@ fn banner(options: &DevOptions, plans: &[MemberPlan], pids: &[u32]) -> String {
 
 /// How the user calls a program that is next to this one: `target/debug/holdfastctl`, or only its name.
 fn program(name: &str) -> String {
-    PathBuf::from(std::env::args_os().next().unwrap_or_default()).with_file_name(name).display().to_string()
+    let path = PathBuf::from(std::env::args_os().next().unwrap_or_default()).with_file_name(name);
+    for_shell(&path.display().to_string())
+}
+
+fn for_shell(word: &str) -> String {
+    shlex::try_quote(word).expect("an argument has no NUL byte").into_owned()
 }
 
 /// Has the command that restarts one member while the others run.
 fn restart_advice(plan: &MemberPlan) -> String {
-    format!("start it again, in another terminal:\n\n  {} serve {}\n", program("holdfast"), plan.arguments.join(" "))
+    let quoted = |argument: &String| match argument.split_once('=') {
+        Some((flag, value)) => format!("{}={}", for_shell(flag), for_shell(value)),
+        None => for_shell(argument),
+    };
+    let arguments: Vec<String> = plan.arguments.iter().map(quoted).collect();
+    format!("start it again, in another terminal:\n\n  {} serve {}\n", program("holdfast"), arguments.join(" "))
 }

@@ -130,6 +130,12 @@ mod tests {
     }
 
     #[test]
+    fn command_for_a_restart_is_quoted() {
+        let advice = crate::cli::dev::restart_advice(&plans_of("dev -- --zone=$(id)")[0]);
+        assert!(advice.contains(" --zone='$(id)'"), "{advice}");
+    }
+
+    #[test]
     fn certificate_makes_the_client_urls_https() {
         assert_eq!(plans_of("dev -- --cert-file a.pem")[0].client_url, "https://127.0.0.1:2379");
     }

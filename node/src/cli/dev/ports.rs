@@ -17,8 +17,6 @@ pub const MEMBERS_MAX: u16 = 7;
 const ANY_PORT: u16 = 0;
 /// Distance between the ports of two members, as in etcd's example cluster: 2379, 12379, 22379.
 const PORT_STEP: u16 = 10_000;
-/// Earlier versions recorded no ports, and always started three members.
-const UNRECORDED_MEMBERS: usize = 3;
 const RECORD_FILE: &str = "ports.json";
 const RECORD_BYTES_MAX: u64 = 4096;
 
@@ -31,19 +29,22 @@ pub struct MemberPorts {
 #[derive(Debug, thiserror::Error)]
 pub enum PortsError {
     #[error(
-        "ports out of range: {members} members need the ports up to {last}; use --client-port {first_max} or lower, \
+        "ports out of range: the last port would be {last}; use --client-port {first_max} or lower, \
          or 0 for free ports"
     )]
-    OutOfRange { members: u16, last: u32, first_max: u16 },
+    OutOfRange { last: u32, first_max: u16 },
     #[error("data directory has another number of members: {stored}; use --members {stored}, or another --data-dir")]
     OtherMembers { stored: usize },
     #[error("data directory has other ports: the first is {stored}; use --client-port 0, or another --data-dir")]
     OtherPorts { stored: u16 },
-    #[error("data directory has no record of its ports: use the --client-port of its first start")]
+    #[error(
+        "data directory has no record of its ports: use the --client-port of its first start; if that was 0, restore \
+         ports.json, or use another --data-dir"
+    )]
     NotRecorded,
     #[error("port unavailable: {port}: {source}; stop the program that uses it, or see --client-port")]
     Unavailable { port: u16, source: io::Error },
-    #[error("record of the ports unusable: {}: {source}", path.display())]
+    #[error("record of the ports unusable: {}: {source}; restore it, or use another --data-dir", path.display())]
     Record { path: PathBuf, source: io::Error },
 }
 
@@ -85,7 +86,7 @@ pub fn requested(members: u16, first: u16) -> Result<Vec<MemberPorts>, PortsErro
     let span = (members - 1) * PORT_STEP + 1;
     if first.checked_add(span).is_none() {
         let last = u32::from(first) + u32::from(span);
-        return Err(PortsError::OutOfRange { members, last, first_max: u16::MAX - span });
+        return Err(PortsError::OutOfRange { last, first_max: u16::MAX - span });
     }
     let clients = (0..members).map(|index| first + index * PORT_STEP);
     Ok(clients.map(|client| MemberPorts { client, peer: client + 1 }).collect())
@@ -100,7 +101,7 @@ pub fn reserve(data_dir: &Path, requested: Vec<MemberPorts>) -> Result<ReservedP
     let wanted = match last_with_data {
         Some(last) => match read_record(&path).map_err(unusable)? {
             Some(recorded) => reconcile(&requested, recorded)?,
-            None => reconcile_unrecorded(requested, UNRECORDED_MEMBERS.max(last + 1))?,
+            None => reconcile_unrecorded(requested, last + 1)?,
         },
         None => requested,
     };
@@ -140,7 +141,8 @@ fn reconcile_unrecorded(requested: Vec<MemberPorts>, stored: usize) -> Result<Ve
 
 fn read_record(path: &Path) -> io::Result<Option<Vec<MemberPorts>>> {
     let Some(bytes) = read_file_if_exists(&RealDisk, path, RECORD_BYTES_MAX)? else { return Ok(None) };
-    Ok(Some(serde_json::from_slice(&bytes)?))
+    let members: Vec<MemberPorts> = serde_json::from_slice(&bytes)?;
+    if members.is_empty() { Err(io::Error::other("it lists no member")) } else { Ok(Some(members)) }
 }
 
 fn write_record(path: &Path, members: &[MemberPorts]) -> io::Result<()> {
@@ -157,7 +159,7 @@ mod tests {
     #[test]
     fn last_port_must_exist() {
         assert_eq!(requested(3, 45_534).unwrap()[2], MemberPorts { client: 65_534, peer: 65_535 });
-        assert!(matches!(requested(3, 45_535), Err(PortsError::OutOfRange { last: 65_536, first_max: 45_534, .. })));
+        assert!(matches!(requested(3, 45_535), Err(PortsError::OutOfRange { last: 65_536, first_max: 45_534 })));
         assert!(requested(1, u16::MAX).is_err());
         assert!(requested(MEMBERS_MAX, 2379).is_ok());
     }
