@@ -19,6 +19,7 @@ jobs:
           - { name: seeds, run: 'make sim TEST=campaigns SEED="$(date +%s)" SEEDS=300' }
           - { name: region-seeds, run: 'make sim TEST=region_faults SEED="$(date +%s)" SEEDS=100' }
           - { name: migration-seeds, run: 'make sim TEST=migration_faults SEED="$(date +%s)" SEEDS=100' }
+          - { name: scenario-seeds, run: 'make sim TEST=scenarios SEED="$(date +%s)" SEEDS=10 sim_output=' }
           - { name: fuzz, run: make fuzz MINUTES=20 }
           - { name: soak, run: make soak }
           - { name: upgrade, run: make upgrade-test }

@@ -57,3 +57,15 @@ async fn steps_of_a_switchover_use_one_login_for_both_clusters() {
     expect(&west.ctl(&promote), 0, &["is the primary"]);
     expect(&east.ctl(&format!("{ROOT} replication switchover --to {}", west.urls())), 0, &["follows it"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn switchover_fails_after_the_demotion_while_the_successor_is_down() {
+    let (mut east, mut west) = pair(1).await;
+    expect(&east.ctl(&format!("replication demote --to {}", west.urls())), 0, &[]);
+    west.kill();
+    east.kill();
+    east.spawn();
+    east.wait_for("demotion", |status| status.successor.is_some()).await;
+    assert_ne!(east.switch_to(&west).code, Some(0));
+    east.wait_probes(503).await;
+}

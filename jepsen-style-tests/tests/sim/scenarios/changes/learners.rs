@@ -43,7 +43,12 @@ async fn learner_promotion(trace: Trace, promotion: LearnerPromotion) {
 async fn start_with_outdated_member(trace: &Trace) -> (SimCluster, NodeIndex, NodeIndex) {
     let cluster = start(trace).await;
     assert!(members::add(&cluster, vec![0], NEW, true).await, "the learner was not added");
-    let (leader, outdated) = wait_calm(&cluster).await;
+    // A new member queries this one first.
+    let (mut leader, outdated) = (wait_calm(&cluster).await.0, 0);
+    if leader == outdated {
+        cluster.move_leader(leader, 2).await.expect("a calm cluster changes its leader");
+        leader = wait_calm(&cluster).await.0;
+    }
     cluster.isolate(outdated);
     assert!(members::remove(&cluster, vec![leader], NEW).await, "the learner was not removed");
     (cluster, leader, outdated)
