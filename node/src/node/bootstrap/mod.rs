@@ -46,8 +46,8 @@ pub enum BootstrapError {
     #[error("no peer reachable: {urls:?}; check the URLs, or use --initial-cluster-state new for a new cluster")]
     NoPeerReachable { urls: Vec<String> },
     #[error(
-        "not a cluster member: cluster {cluster}, peer URLs {urls:?}; run `holdfastctl member add NAME \
-         --peer-urls=...` first"
+        "not a cluster member: cluster {cluster}, peer URLs {urls:?}; start it with --join, or run `holdfastctl member \
+         add NAME --peer-urls=...` first"
     )]
     NotAMember { cluster: ClusterId, urls: Vec<String> },
     #[error(
