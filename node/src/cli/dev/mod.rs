@@ -42,7 +42,7 @@ pub fn command() -> Command {
 enum DevError {
     #[error("--data-dir {}: {source}", path.display())]
     DataDir { path: PathBuf, source: io::Error },
-    #[error("data directory in use: another `holdfast dev` runs in {}; stop it, or use another --data-dir", .0.display())]
+    #[error("data directory in use: another `holdfast dev` runs in {}; stop it, or change --data-dir", .0.display())]
     InUse(PathBuf),
     #[error(transparent)]
     Ports(#[from] PortsError),
