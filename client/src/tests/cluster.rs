@@ -280,7 +280,9 @@ impl State {
 
     fn header(&self, member: usize, revision: i64) -> Option<pb::ResponseHeader> {
         let (cluster_id, member_id) = (self.role.cluster_id, member as u64 + 1);
-        Some(pb::ResponseHeader { cluster_id, member_id, revision, raft_term: self.term })
+        let leader = self.leader.filter(|_| self.members[member].level.is_some());
+        let leader_id = leader.map_or(0, |leader| leader as u64 + 1);
+        Some(pb::ResponseHeader { cluster_id, member_id, revision, raft_term: self.term, leader_id })
     }
 
     fn respond(&mut self, arrival: &Arrival) -> Result<http::Response<Body>, Status> {
@@ -309,7 +311,16 @@ impl State {
                 let feature_level = self.members[member].level.ok_or(Status::unimplemented("unknown service"))?;
                 let Role { origin, epoch, rejection, fork_revision, .. } = self.role;
                 let (zone, origin, is_secondary) = (NAMES[member].to_owned(), origin.to_owned(), rejection.is_some());
-                grpc(&DescribeResponse { header, zone, feature_level, is_secondary, origin, epoch, fork_revision })
+                grpc(&DescribeResponse {
+                    header,
+                    zone,
+                    feature_level,
+                    is_secondary,
+                    origin,
+                    epoch,
+                    fork_revision,
+                    is_out_of_touch: self.leader.is_none(),
+                })
             }
             "Range" => grpc(&pb::RangeResponse { header, ..Default::default() }),
             "LeaseKeepAlive" => grpc(&pb::LeaseKeepAliveResponse { header, id: 7, ttl: 600 }),

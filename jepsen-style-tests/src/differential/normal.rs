@@ -73,6 +73,10 @@ impl Names {
 
     pub fn header(&self, header: &mut Option<pb::ResponseHeader>) {
         let Some(header) = header else { return };
+        // etcd names the leader only from version 3.8 on. The server is the only voter, so any other leader differs.
+        if header.leader_id == self.own {
+            header.leader_id = 0;
+        }
         self.id(&mut header.member_id);
         header.cluster_id = header.cluster_id.min(1);
         header.raft_term = header.raft_term.min(1);

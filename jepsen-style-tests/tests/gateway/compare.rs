@@ -2,7 +2,7 @@
 
 /// Replaces IDs, terms and ports by letters.
 pub fn normal(text: &str) -> String {
-    let mut text = text.to_owned();
+    let mut text = without_own_leader_id(text);
     for (name, placeholder) in [("cluster_id", "C"), ("member_id", "M"), ("raft_term", "T")] {
         text = replace_digits(&text, &format!("\"{name}\":\""), placeholder);
     }
@@ -12,6 +12,12 @@ pub fn normal(text: &str) -> String {
         text = replace_if(&text, &format!("\"{name}\":\""), "I", |digits| digits.len() > 9);
     }
     text
+}
+
+/// etcd names the leader only from version 3.8 on. The server is the only voter, so any other leader stays in the text.
+fn without_own_leader_id(text: &str) -> String {
+    let own = text.split(r#""member_id":""#).nth(1).and_then(|rest| rest.split('"').next()).unwrap_or_default();
+    text.replace(&format!(r#","leader_id":"{own}""#), "")
 }
 
 fn replace_digits(text: &str, after: &str, with: &str) -> String {
@@ -51,6 +57,12 @@ fn server_chosen_values_are_not_compared() {
     let expected = r#"{"cluster_id":"C","member_id":"M","revision":"2","raft_term":"T"},"ID":"77","lease":"I""#;
     assert_eq!(normal(header), expected);
     assert_eq!(normal("[\"http://127.0.0.1:2379\"]"), "[\"http://127.0.0.1:P\"]");
+}
+
+#[test]
+fn only_the_server_itself_is_accepted_as_the_leader() {
+    assert_eq!(normal(r#"{"member_id":"3","leader_id":"3"}"#), r#"{"member_id":"M"}"#);
+    assert_eq!(normal(r#"{"member_id":"3","leader_id":"4"}"#), r#"{"member_id":"M","leader_id":"4"}"#);
 }
 
 #[test]

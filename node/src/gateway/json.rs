@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn responses_are_encoded_like_etcd() {
-        let header = ResponseHeader { cluster_id: u64::MAX, member_id: 2, revision: 3, raft_term: 4 };
+        let header = ResponseHeader { cluster_id: u64::MAX, member_id: 2, revision: 3, raft_term: 4, leader_id: 5 };
         let key_value = KeyValue {
             key: "foo".into(),
             create_revision: 2,
@@ -332,7 +332,8 @@ mod tests {
         assert_eq!(
             show("etcdserverpb.RangeResponse", &range),
             concat!(
-                r#"{"header":{"cluster_id":"18446744073709551615","member_id":"2","revision":"3","raft_term":"4"},"#,
+                r#"{"header":{"cluster_id":"18446744073709551615","member_id":"2","revision":"3","raft_term":"4","#,
+                r#""leader_id":"5"},"#,
                 r#""kvs":[{"key":"Zm9v","create_revision":"2","mod_revision":"3","version":"1","value":"Yj8+"}],"#,
                 r#""count":"1"}"#
             )

@@ -21,11 +21,13 @@ impl Member {
     }
 
     pub fn header_at(&self, revision: Revision) -> ResponseHeader {
+        let leadership = self.replica().leadership();
         ResponseHeader {
             cluster_id: self.peers().cluster().0,
             member_id: self.peers().member_id().0,
             revision: revision.0,
-            raft_term: self.replica().term(),
+            raft_term: leadership.term,
+            leader_id: leadership.leader.map_or(0, |leader| leader.0),
         }
     }
 

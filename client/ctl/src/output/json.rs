@@ -72,7 +72,7 @@ impl Json {
     /// With the IDs of members and of the cluster as text in hexadecimal.
     pub(crate) fn with_hex_ids(self) -> Self {
         let field = |(name, value): (&'static str, Self)| match (name, value) {
-            ("ID" | "member_id" | "cluster_id", Self::Uint(id)) => (name, Self::Text(format!("{id:x}"))),
+            ("ID" | "member_id" | "leader_id" | "cluster_id", Self::Uint(id)) => (name, Self::Text(format!("{id:x}"))),
             (_, value) => (name, value.with_hex_ids()),
         };
         match self {
@@ -174,5 +174,6 @@ to_json!(
         .unless_zero("cluster_id", header.cluster_id)
         .unless_zero("member_id", header.member_id)
         .unless_zero("revision", header.revision)
-        .unless_zero("raft_term", header.raft_term),
+        .unless_zero("raft_term", header.raft_term)
+        .unless_zero("leader_id", header.leader_id),
 );

@@ -82,8 +82,14 @@ impl Tool {
         let output = self.run(&words, input);
         let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         assert!(output.status.success(), "{} -w {format} {command}: {out}{err}", self.program.display());
-        out.into_owned()
+        without_own_leader_id(&out)
     }
+}
+
+/// etcdctl prints the leader only from version 3.8 on. A cluster here has one voter, so any other leader stays.
+fn without_own_leader_id(text: &str) -> String {
+    let own = text.split(r#""member_id":"#).nth(1).and_then(|rest| rest.split([',', '}']).next());
+    own.map_or_else(|| text.to_owned(), |own| text.replace(&format!(r#","leader_id":{own}"#), ""))
 }
 
 fn etcdctl(endpoint: &str) -> Option<Tool> {

@@ -77,6 +77,7 @@ impl TopologyService {
             origin,
             epoch,
             fork_revision,
+            is_out_of_touch: member.replica().leader_heard_within(member.timing().election()).is_none(),
         })
     }
 

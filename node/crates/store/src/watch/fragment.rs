@@ -4,7 +4,7 @@ use holdfast_proto::etcdserverpb::WatchResponse;
 use prost::Message;
 
 /// Maximum encoded size of a header, as the sender fills in most fields later.
-const HEADER_BYTES_MAX: usize = 43;
+const HEADER_BYTES_MAX: usize = 54;
 
 /// Splits `response` into messages smaller than `bytes_max`. A larger event gets a message of its own.
 pub(super) fn fragments(response: WatchResponse, bytes_max: usize) -> Vec<WatchResponse> {
@@ -53,8 +53,14 @@ mod tests {
     }
 
     fn filled(mut response: WatchResponse) -> WatchResponse {
-        response.header =
-            Some(ResponseHeader { cluster_id: u64::MAX, member_id: u64::MAX, revision: i64::MAX, raft_term: u64::MAX });
+        let id = u64::MAX;
+        response.header = Some(ResponseHeader {
+            cluster_id: id,
+            member_id: id,
+            revision: i64::MAX,
+            raft_term: u64::MAX,
+            leader_id: id,
+        });
         response
     }
 
