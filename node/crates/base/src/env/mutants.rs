@@ -204,6 +204,13 @@ mutants! {
         "a watcher that moves to another member continues at that member's newest revision" "watch"
     WatchProgressTooFar "watch-progress-too-far"
         "a progress notification has a revision whose events are still queued" "watch"
+    // ---- the agent ----
+    AgentRepeatsWithoutKey "agent-repeats-without-key"
+        "the agent repeats a write without its idempotency key" "scenario"
+    AgentRenewsForDeadClient "agent-renews-for-dead-client"
+        "the agent goes on renewing the lease of an application that has stopped" "scenario"
+    AgentProgressOvertakesEvent "agent-progress-overtakes-event"
+        "the agent sends a progress notification before the events that it covers" "scenario"
 }
 
 #[cfg(feature = "mutants")]
