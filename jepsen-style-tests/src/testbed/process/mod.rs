@@ -4,6 +4,7 @@
 //!   ProcessClusterSpec -> ProcessCluster -> NodeProcess n1   127.a.b.1   <folder>/n1, n1.log   holdfast serve ...
 //!                                           NodeProcess n2   127.a.b.2   <folder>/n2, n2.log   (or etcd ...)
 //!                                           NodeProcess n3   127.a.b.3   <folder>/n3, n3.log
+//!   AgentProcess       -> `holdfast agent` in front of some endpoints
 //!   Links              -> optional proxies in front of every port, which can cut and slow down links
 //!   Load               -> writers, each with its own keys; a WriteLog of their writes
 //! ```
@@ -19,6 +20,7 @@
 //! wrong.
 
 mod address;
+mod agent;
 mod cluster;
 mod cluster_spec;
 pub mod command;
@@ -38,6 +40,7 @@ mod wait;
 mod write_log;
 
 pub use super::NodeIndex;
+pub use agent::AgentProcess;
 pub use cluster::ProcessCluster;
 pub use cluster_spec::{PeerHosts, ProcessClusterSpec, ProxyMode, Scheme, Server};
 pub use command::command;
