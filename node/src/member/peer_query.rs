@@ -6,11 +6,13 @@ use futures::future::join_all;
 use holdfast_base::rt;
 use holdfast_base::types::{FeatureLevel, MemberId};
 use holdfast_proto::peer;
+use holdfast_proto::peer::peer_client::PeerClient;
 use tonic::Status;
 
 use super::Deadline;
 use crate::member::{Member, with_timeout};
-use crate::raft::MemberEntry;
+use crate::net;
+use crate::raft::{MemberEntry, peer_client};
 
 /// So that operators get an answer in a second, also if a member is frozen.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(600);
@@ -69,7 +71,28 @@ impl Member {
         question: peer::HelloRequest,
         deadline: Deadline,
     ) -> Option<peer::HelloResponse> {
-        let mut client = self.client_of(id).ok()?;
+        self.send_hello(self.client_of(id).ok()?, id, question, deadline).await
+    }
+
+    /// The same for a member whose address this one does not have.
+    pub async fn query_member_at(
+        &self,
+        id: MemberId,
+        url: &str,
+        question: peer::HelloRequest,
+        deadline: Deadline,
+    ) -> Option<peer::HelloResponse> {
+        let channel = self.peers().dialer().connect_to_member(id, url).ok()?;
+        self.send_hello(peer_client(channel), id, question, deadline).await
+    }
+
+    async fn send_hello(
+        &self,
+        mut client: PeerClient<net::Channel>,
+        id: MemberId,
+        question: peer::HelloRequest,
+        deadline: Deadline,
+    ) -> Option<peer::HelloResponse> {
         let answer = rt::timeout(deadline.remaining(), client.hello(with_timeout(question, deadline))).await;
         let answer = answer.ok()?.ok()?.into_inner();
         self.peers().is_answer_of(id, &answer).then_some(answer)

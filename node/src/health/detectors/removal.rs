@@ -5,6 +5,7 @@
 //! use another one, and serves only its own status until an operator stops it. One with `--join` restarts instead.
 //! A member whose data belongs to an earlier bootstrap halts, instead of serving that data beside the new cluster.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,7 +30,7 @@ const RESTART_DELAY: Duration = Duration::from_millis(250);
 impl Health {
     /// Whether a leader with a quorum confirms the removal of this member.
     pub async fn query_removal(&self) -> bool {
-        self.is_removal_confirmed(&self.query_members().await)
+        self.is_removal_confirmed(&self.query_members().await).await
     }
 
     /// The leader has rejected a request as that of a removed member. Clients wait until that is confirmed, so the
@@ -45,15 +46,8 @@ impl Health {
         }
     }
 
-    fn is_removal_confirmed(&self, answers: &[peer::HelloResponse]) -> bool {
-        answers.iter().any(|answer| self.member.peers().confirms_removal(answer))
-    }
-
     /// Queries all members, as a removed one gets no heartbeats.
     async fn query_members(&self) -> Vec<peer::HelloResponse> {
-        // Without a log position: an outdated one would look like lost data to the receiver.
-        let on_disk = Some(peer::Acknowledged { member: self.member.member_id().0, ..Default::default() });
-        let question = peer::HelloRequest { on_disk, ..Default::default() };
         let deadline = Deadline::after(self.member.timing().answer_timeout());
         // Not the members in the log: a member that was removed before its first entry has none.
         let answers = self
@@ -61,8 +55,35 @@ impl Health {
             .peers()
             .others()
             .into_iter()
-            .map(|id| self.member.query_member(MemberId(id), question, deadline));
+            .map(|id| self.member.query_member(MemberId(id), self.removal_question(), deadline));
         join_all(answers).await.into_iter().flatten().collect()
+    }
+
+    /// Whether the leader confirms the removal: in one of `answers`, or at the URLs that they name. It may have joined
+    /// or moved after this member got its last entry.
+    async fn is_removal_confirmed(&self, answers: &[peer::HelloResponse]) -> bool {
+        let confirms = |answer: &peer::HelloResponse| self.member.peers().confirms_removal(answer);
+        if answers.iter().any(confirms) {
+            return true;
+        }
+        let has_answered = |member| answers.iter().any(|answer| answer.member_id == member);
+        let leaders = answers.iter().filter_map(|answer| answer.members.iter().find(|it| it.id == answer.leader));
+        let urls: BTreeSet<_> = leaders
+            .filter(|leader| !has_answered(leader.id))
+            .flat_map(|leader| leader.peer_urls.iter().map(|url| (MemberId(leader.id), url)))
+            .collect();
+        let deadline = Deadline::after(self.member.timing().answer_timeout());
+        let queries: Vec<_> = urls
+            .into_iter()
+            .map(|(id, url)| self.member.query_member_at(id, url, self.removal_question(), deadline))
+            .collect();
+        join_all(queries).await.iter().flatten().any(confirms)
+    }
+
+    /// Without a log position: an outdated one would look like lost data to the receiver.
+    fn removal_question(&self) -> peer::HelloRequest {
+        let on_disk = Some(peer::Acknowledged { member: self.member.member_id().0, ..Default::default() });
+        peer::HelloRequest { on_disk, ..Default::default() }
     }
 }
 
@@ -77,7 +98,7 @@ pub async fn run(health: Arc<Health>) {
             _ = suspicions.changed() => rt::sleep(APPLY_WAIT).await,
         }
         let answers = health.query_members().await;
-        if health.is_removal_confirmed(&answers) {
+        if health.is_removal_confirmed(&answers).await {
             break;
         }
         if let Err(other) = health.member.peers().check_bootstrapped_once(&health.member.members(), &answers) {

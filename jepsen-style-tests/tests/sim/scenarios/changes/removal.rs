@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
+use holdfast_base::types::Condition;
 use holdfast_client::Options;
 use holdfast_jepsen::testbed::NodeIndex;
-use holdfast_jepsen::testbed::sim::{SimCluster, Trace};
+use holdfast_jepsen::testbed::sim::{SimCluster, Trace, members};
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::watch_client::WatchClient;
@@ -20,6 +21,7 @@ use holdfast_proto::v3lockpb::lock_client::LockClient;
 use madsim::time::{sleep, timeout};
 use tonic::{Code, Status};
 
+use super::{add_voter, has_stable_voters, wait_for};
 use crate::scenarios::basic::{log_of, wait_calm};
 use crate::scenarios::client::{as_client, assert_rejected, client_at, connect};
 use crate::scenarios::overload::start;
@@ -111,6 +113,29 @@ async fn check_reports(cluster: &SimCluster, trace: &Trace, leader: NodeIndex, r
     assert_eq!(topology.members.len(), 2, "{topology:?}");
     assert!(topology.warnings.iter().any(|it| it.starts_with("removed member still running")), "{topology:?}");
     assert_eq!(log_of(cluster, trace, removed).iter().filter(|line| line.starts_with(REMOVED)).count(), 1);
+}
+
+/// The member was cut off during its removal, and has never heard of the member that leads now.
+async fn removal_under_later_leader(trace: Trace) {
+    let mut cluster = start(&trace).await;
+    let (leader, removed) = wait_calm(&cluster).await;
+    cluster.isolate(removed);
+    assert!(members::remove(&cluster, vec![leader], removed).await, "a removal");
+    let added = add_voter(&mut cluster, &trace).await;
+    cluster.isolate(removed);
+    let is_voter = |cluster: &SimCluster| cluster.members(added).is_some_and(|list| has_stable_voters(&list, 3));
+    wait_for(&cluster, "a third voter", is_voter).await;
+    wait_calm(&cluster).await;
+    cluster.move_leader(leader, added).await.expect("a transfer");
+
+    cluster.reconnect(removed);
+    let server = cluster.server(removed).expect("it runs").components().clone();
+    wait_for(&cluster, "the notice of the removal", |_| server.health.has(Condition::Removed)).await;
+}
+
+#[test]
+fn removal_under_later_leader_under_many_seeds() {
+    under_many_seeds(removal_under_later_leader);
 }
 
 #[test]
