@@ -118,6 +118,7 @@ fn run_scenario(mutant: ActiveMutant, seed: u64) -> Option<sim::ScenarioRun> {
         "late-write-proposed" => run!(overload::late_write),
         "renewal-misses-revocation" => run!(overload::renewal_beside_slow_apply),
         "expiry-repeated-after-repair" => run!(leaders::lease_across_repair),
+        "one-suspicion-deposes" => run!(leaders::suspicions::one_bad_link),
         "lease-renewed-unproved" => run!(leaders::renewal_on_isolated_leader),
         "priority-ignored" => run!(floods::overload),
         "unsent-response-not-counted" => run!(floods::unread_responses),

@@ -13,7 +13,7 @@ use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
 use holdfast_base::types::{Condition, Conditions};
 
 use super::{Health, SpaceLevel};
-use crate::raft::GateMode;
+use crate::raft::{GateMode, Rank};
 
 impl Health {
     pub fn has(&self, condition: Condition) -> bool {
@@ -89,6 +89,11 @@ impl Health {
                 self.conditions();
             }
         }
+    }
+
+    /// For the choice of a successor, when the leader is gone.
+    pub fn rank(&self) -> Rank {
+        Rank { can_lead: self.conditions().can_lead(), zone_priority: self.member.leader_priority() }
     }
 
     /// Why a snapshot that this member sends is urgent. It may need a successor, and it frees no space meanwhile.

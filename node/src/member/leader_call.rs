@@ -47,6 +47,9 @@ impl Member {
 
     /// Records a failed call. If connecting failed, the next call tries the next URL.
     pub fn note_failure(&self, id: MemberId, status: &Status) {
+        if self.replica().leader() == Some(id) {
+            self.replica().suspicion().request_check();
+        }
         if net::NotConnected::is_cause_of(status) {
             self.peers().record_failure(id.0, Purpose::Forwarding);
         }
@@ -69,7 +72,8 @@ impl Member {
         }
     }
 
-    /// Awaits a `call` to `leader`. `None` if another leader is known first.
+    /// Awaits a `call` to `leader`, and has the leader checked if that takes long. `None` if another leader is known
+    /// first.
     pub async fn unless_replaced<F: Future>(&self, leader: MemberId, call: F) -> Option<F::Output> {
         tokio::select! {
             biased;
@@ -78,6 +82,7 @@ impl Member {
                 sometimes!(OldLeaderCallAbandoned);
                 None
             }
+            never = self.replica().suspicion().check_while_waiting(leader) => never,
         }
     }
 

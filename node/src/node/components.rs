@@ -59,6 +59,8 @@ fn start_health_and_requests(components: &Components, settings: &Settings) {
     halt.supervise("reconnect-check", health::run_reconnects(health.clone(), settings.tls.clone()));
     halt.supervise_job("removal-monitor", health::run_removal(health.clone()));
     halt.supervise("quorum-check", replica.clone().run_quorum_check(member.timing().election()));
+    let ranked = health.clone();
+    halt.supervise("failover", replica.clone().run_failover(move || ranked.rank()));
     halt.supervise("log-retention", replica.clone().run_log_retention(move || sender.sender_problem()));
     halt.supervise("auth-flush", replay::run_auth_flush(member.clone()));
     halt.supervise_job("read-ahead", replay::read_ahead_for_replay(member.clone(), health.clone()));

@@ -40,6 +40,7 @@ use openraft::impls::ProgressResponder;
 use self::transport::reachability::PeerReachability;
 
 pub use convert::{member_from_wire, member_to_wire};
+pub use election::failover::Rank;
 pub use election::leadership::{Leadership, is_quorum};
 pub use log::entry_gate::{EntryGate, GateMode};
 pub use log::fsync_monitor::FsyncMonitor;
@@ -69,6 +70,7 @@ use holdfast_store::wal::Wal;
 use crate::apply::{Applier, CommitIndex, CorruptEntries};
 use election::candidacy::Candidacy;
 use election::failed_transfer::{LeaderTransfer, StartedTransfer};
+use election::suspicion::Suspicion;
 use log::snapshot_fallback::SnapshotFallback;
 use snapshot::checkpoints::Checkpoints;
 use state_machine::StateMachineAdapter;
@@ -157,6 +159,7 @@ pub struct Replica {
     corrupt_entries: CorruptEntries,
     entry_gate: EntryGate,
     candidacy: Candidacy,
+    suspicion: Arc<Suspicion>,
     started_transfer: StartedTransfer,
     snapshot_fallback: SnapshotFallback,
     active_changes: membership::reconciler::ActiveChanges,
@@ -309,7 +312,8 @@ impl Replica {
     }
 
     /// Only a leader sends entries. So a former leader ends the outages that it has logged when a probe is answered.
-    pub fn record_probe_answer(&self, member: MemberId) {
+    pub fn record_probe_answer(&self, member: MemberId, round_trip: Duration) {
+        self.suspicion.record_answer(member, round_trip);
         if !self.is_leader() {
             self.reachability.answered(member.0, || self.peers.name_of(member));
         }

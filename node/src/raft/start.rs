@@ -12,6 +12,7 @@ use openraft::{Config, SnapshotPolicy};
 
 use super::election::candidacy::Candidacy;
 use super::election::failed_transfer;
+use super::election::suspicion::Suspicion;
 use super::log::LogStore;
 use super::log::entry_gate::EntryGate;
 use super::log::snapshot_fallback::SnapshotFallback;
@@ -165,6 +166,7 @@ impl Replica {
         halt.supervise("abandoned-snapshots", remove_abandoned(snapshot_receiver.clone(), Arc::clone(&deps.applier)));
         Ok(Self {
             started_transfer: failed_transfer::watch(&raft, &deps.peers, &candidacy, &halt, leader_timeout),
+            suspicion: Arc::new(Suspicion::new(deps.peers.clone(), &deps.timing)),
             raft,
             status_changes,
             peers: deps.peers,

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!                      election timeouts   by default
+//!   ping_timeout_min         0.15            60 ms      a leader that answers no ping is suspected no sooner
 //!   slow_disk                0.5             0.2 s      a voter whose log waits this long is no good leader
 //!   disk_stall               1               0.4 s      a leader whose log waits this long gives up leadership
 //!   election_max             1.5             0.6 s      a follower campaigns at the latest
@@ -45,6 +46,11 @@ impl Default for Timing {
 impl Timing {
     pub fn election(&self) -> Duration {
         Duration::from_millis(self.election_ms)
+    }
+
+    /// An operator who raises the election timeout expects longer pauses.
+    pub fn ping_timeout_min(&self) -> Duration {
+        self.election() * 3 / 20
     }
 
     /// Well below [`Timing::disk_stall`], or leadership would soon come back.

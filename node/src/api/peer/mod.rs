@@ -164,6 +164,15 @@ impl Peer for PeerService {
         Ok(Response::new(peer::SavedTermResponse { raft_term: self.member.replica().saved_term() }))
     }
 
+    async fn check_leader(
+        &self,
+        request: Request<peer::CheckLeaderRequest>,
+    ) -> Result<Response<peer::CheckLeaderResponse>, Status> {
+        let request = request.into_inner();
+        self.member.peers().check(request.envelope.as_ref())?;
+        Ok(Response::new(self.member.replica().check_leader(request, || self.health.rank()).await))
+    }
+
     async fn lease_renew(
         &self,
         request: Request<peer::LeaseRenewRequest>,

@@ -1,4 +1,4 @@
-//! Transfers leadership. Nothing else in the server does.
+//! Transfers this member's leadership. Nothing else in the server does.
 //!
 //! ```text
 //!   every 100 ms   decide on the cluster view (decision.rs)

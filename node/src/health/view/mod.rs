@@ -29,6 +29,7 @@ const URGENT_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Report {
     pub status: Arc<HelloResponse>,
     pub received_at: rt::Instant,
+    pub round_trip: Duration,
 }
 
 /// The last probe of a member that has ended.
@@ -96,7 +97,9 @@ impl ClusterView {
     }
 
     fn record(&self, member: MemberId, sent_at: rt::Instant, result: Result<HelloResponse, String>) {
-        let result = result.map(|status| Report { status: Arc::new(status), received_at: rt::now() });
+        let received_at = rt::now();
+        let round_trip = received_at - sent_at;
+        let result = result.map(|status| Report { status: Arc::new(status), received_at, round_trip });
         let mut last_probes = self.last_probes.lock();
         let clock = match &result {
             Ok(report) => ClockReading::new(report.status.clock_ms, report.received_at),

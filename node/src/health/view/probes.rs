@@ -17,7 +17,7 @@ use holdfast_proto::peer::{ClusterReplacement, HelloRequest, HelloResponse};
 use holdfast_proto::status_text::STARTING;
 use tonic::Status;
 
-use super::{ClusterView, PROBE_INTERVAL};
+use super::{ClusterView, PROBE_INTERVAL, Report};
 use crate::health::Health;
 use crate::member::Deadline;
 use crate::net;
@@ -60,9 +60,9 @@ impl Probe {
 
 /// Runs as long as the node.
 pub async fn run(health: Arc<Health>) {
-    let on_result = |member, status: Option<&HelloResponse>| {
-        if status.is_some_and(|status| status.state != STARTING) {
-            health.member.replica().record_probe_answer(member);
+    let on_result = |member, report: Option<Report>| {
+        if let Some(report) = report.filter(|report| report.status.state != STARTING) {
+            health.member.replica().record_probe_answer(member, report.round_trip);
         }
         health.update_upstreams();
     };
@@ -76,7 +76,7 @@ async fn probe_all(
     peers: &PeerPool,
     view: &ClusterView,
     has_leader: impl Fn() -> bool,
-    on_result: impl Fn(MemberId, Option<&HelloResponse>),
+    on_result: impl Fn(MemberId, Option<Report>),
 ) -> ClusterReplacement {
     let (mut running, mut results, mut removed_at) = (BTreeSet::new(), FuturesUnordered::new(), BTreeMap::new());
     let (mut next_round, mut answered_at) = (Deadline::after(Duration::ZERO), BTreeMap::<Probe, _>::new());
@@ -111,7 +111,7 @@ async fn probe_all(
                 }
                 if probe.is_for_view() {
                     view.record(probe.member, sent_at, result.map_err(describe));
-                    on_result(probe.member, view.report(probe.member).as_ref().map(|report| &*report.status));
+                    on_result(probe.member, view.report(probe.member));
                 }
             }
             std::future::pending().await

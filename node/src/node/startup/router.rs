@@ -146,6 +146,13 @@ impl Peer for BootstrapPeer {
         Err(starting_status())
     }
 
+    async fn check_leader(
+        &self,
+        _: Request<peer::CheckLeaderRequest>,
+    ) -> Result<Response<peer::CheckLeaderResponse>, Status> {
+        Err(starting_status())
+    }
+
     async fn lease_renew(
         &self,
         _: Request<peer::LeaseRenewRequest>,

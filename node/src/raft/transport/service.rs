@@ -26,6 +26,7 @@ use super::flow::ANSWER_TIMEOUT;
 use super::heartbeat;
 use super::peers::PeerPool;
 use crate::apply::{CommitIndex, CorruptEntries};
+use crate::raft::election::suspicion::Suspicion;
 use crate::raft::log::entry_gate::{self, EntryGate};
 use crate::raft::log::fsync_monitor::FsyncMonitor;
 use crate::raft::snapshot::checkpoints::{Checkpoints, Snapshot};
@@ -46,6 +47,7 @@ pub struct RaftService {
     committed: CommitIndex,
     corrupt_entries: CorruptEntries,
     entry_gate: EntryGate,
+    suspicion: Arc<Suspicion>,
     metrics: PeerMetrics,
 }
 
@@ -62,6 +64,7 @@ impl RaftService {
             committed: replica.committed.clone(),
             corrupt_entries: replica.corrupt_entries.clone(),
             entry_gate: replica.entry_gate.clone(),
+            suspicion: Arc::clone(&replica.suspicion),
             metrics: replica.peer_metrics.clone(),
         }
     }
@@ -161,11 +164,12 @@ impl RaftApi for RaftService {
             metrics.received(&sender.to_string(), bytes as u64);
             convert::append_from_wire(message).map(|request| (request, bytes)).map_err(invalid_message)
         });
-        let entry_gate = self.entry_gate.clone();
+        let (entry_gate, suspicion) = (self.entry_gate.clone(), Arc::clone(&self.suspicion));
         let messages = messages.then(move |message| {
-            let entry_gate = entry_gate.clone();
+            let (entry_gate, suspicion) = (entry_gate.clone(), Arc::clone(&suspicion));
             async move {
                 let (request, bytes) = message?;
+                suspicion.delay_entries_of(convert::vote(&request.vote)).await;
                 entry_gate.admit_append(request.entries.len(), bytes).await?;
                 Ok::<AppendEntriesRequest<TypeConfig>, Status>(request)
             }
@@ -184,7 +188,9 @@ impl RaftApi for RaftService {
             futures::future::ready(request)
         });
         let (corrupt_entries, committed) = (self.corrupt_entries.clone(), self.committed.clone());
+        let open_stream = self.suspicion.open_stream();
         let answers = self.raft.stream_append(Box::pin(requests)).then(move |result| {
+            let _lives_with_the_stream = &open_stream;
             let (corrupt_entries, apply_wait_us) = (corrupt_entries.clone(), committed.apply_wait().as_micros() as u64);
             async move {
                 let result = result.map_err(stopped)?;

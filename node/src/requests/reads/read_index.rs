@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::member::{Deadline, RequestError, with_timeout};
-use crate::raft::PeerError;
+use crate::raft::{PeerError, RaftStatusWatcher};
 use crate::requests::Reads;
 use crate::requests::pipeline::Pipeline;
 
@@ -120,6 +120,7 @@ pub async fn run(reads: Arc<Reads>, mut readers: ReadIndexReceiver) {
 /// Answers the readers. Returns whether they may read.
 async fn serve(reads: &Reads, mut waiting: Vec<PendingRead>) -> bool {
     let until = waiting.iter().map(|reader| reader.deadline).fold(waiting[0].deadline, Deadline::max);
+    let mut status_watcher = reads.member.replica().watch_status();
     let mut result = tokio::select! {
         biased;
         result = run_round(reads, until) => result,
@@ -140,7 +141,7 @@ async fn serve(reads: &Reads, mut waiting: Vec<PendingRead>) -> bool {
         }
         sometimes!(ReadRoundRepeated);
         reads.member.state_metrics().slow_read_indexes.inc();
-        result = match wait_for_change(reads).await {
+        result = match wait_for_change(reads, &mut status_watcher).await {
             Ok(()) => run_round(reads, until).await,
             Err(stopped) => Err(stopped),
         };
@@ -183,10 +184,9 @@ fn error_of_round(error: &RequestError) -> RequestError {
     }
 }
 
-/// Waits briefly for a status change. Fails if Raft has stopped.
-async fn wait_for_change(reads: &Reads) -> Result<(), RequestError> {
-    let mut status_watcher = reads.member.replica().watch_status();
-    match rt::timeout(std::time::Duration::from_millis(30), reads.member.replica().changed(&mut status_watcher)).await {
+/// Waits briefly for a status change, unless there was one during the last round. Fails if Raft has stopped.
+async fn wait_for_change(reads: &Reads, watcher: &mut RaftStatusWatcher) -> Result<(), RequestError> {
+    match rt::timeout(Duration::from_millis(30), reads.member.replica().changed(watcher)).await {
         Ok(changed) => Ok(changed?),
         Err(_elapsed) => Ok(()),
     }

@@ -2,6 +2,7 @@
 
 mod deposed;
 mod expiries;
+pub mod suspicions;
 
 use std::time::Duration;
 

@@ -65,6 +65,8 @@ mutants! {
         "an unreachable voter counts as one that agreed" "terms, applied entries"
     VoteGrantedTwice "vote-granted-twice"
         "a member votes for every candidate, even twice in a term" "terms, applied entries"
+    OneSuspicionDeposes "one-suspicion-deposes"
+        "one member that suspects the leader starts an election" "scenario"
     ConflictTakenForSuccess "conflict-taken-for-success"
         "a follower that rejects entries counts as one that has them" "convergence"
     AbsentCountedShort "absent-counted-short"

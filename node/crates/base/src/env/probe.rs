@@ -48,6 +48,8 @@ probes! {
     CommitPiggybacked "a commit index waited for the next append"
     VoteRejected "a vote was rejected"
     PreVoteRejected "a pre-vote was rejected"
+    LeaderSuspected "a majority suspected the leader"
+    SuspicionFalse "a suspected leader answered its ping"
     TransferAccepted "leadership was transferred"
     TransferRejected "a leadership transfer was rejected"
     StepDownRepeated "a leader repeated the vote that ends a failed transfer"
