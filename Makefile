@@ -215,7 +215,7 @@ kubernetes: deps peers ## run Kubernetes' storage tests, and API servers while m
 	    jepsen-style-tests/compat/kubernetes.sh
 
 ##@ Measure
-.PHONY: bench failover
+.PHONY: bench failover stability
 
 bench: deps peers ## benchmark this build, and etcd if installed
 	cargo build --release --workspace --bins
@@ -223,9 +223,13 @@ bench: deps peers ## benchmark this build, and etcd if installed
 	$(if $(BENCH),,target/release/bench zones)
 	$(if $(BENCH),,target/release/bench workloads)
 
-failover: deps peers ## measure how long writes fail after a leader failure; the plot is target/failover.svg
+failover: deps peers ## measure how long writes stop after a member fails; the plot is target/failover.svg
 	cargo build --release --workspace --bins
 	target/release/jepsen failover --plot target/failover.svg $(JEPSEN)
+
+stability: deps peers ## count needless elections with busy cores, CPU quotas, stalling disks and bad links
+	cargo build --release --workspace --bins
+	target/release/jepsen stability $(JEPSEN)
 
 ##@ Documents
 .PHONY: docs examples reference site

@@ -12,10 +12,10 @@
 //!   checker         properties that a history must have
 //!   bench           load generator for Holdfast and etcd
 //!   differential    the same random requests to etcd and Holdfast, every response compared
-//!   failover        how long writes fail after a leader failure
+//!   failover        how long writes stop after a failure, and under disturbances without one
 //!   corruption      whether members repair damaged files
 //!   soak            whether members use ever more of a resource
-//!   bin/jepsen      `jepsen check`, `run`, `failover`, `corruption` and `soak`
+//!   bin/jepsen      `jepsen check`, `run`, `failover`, `stability`, `corruption` and `soak`
 //!   tests/process   tests with real processes, one module for each subject
 //!   tests/live      the Rust client and holdfastctl, against real servers
 //!   tests/gateway   the JSON gateway of a node, compared with answers of etcd

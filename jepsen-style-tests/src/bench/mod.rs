@@ -60,7 +60,9 @@ use args::{BenchCommand, BenchSetup, Cli};
 use cases::Suite;
 pub use error::BenchError;
 pub(crate) use host::disk_usage::allocated_bytes;
-pub(crate) use host::machine::{circumstances, load_average};
+pub(crate) use host::machine::{circumstances, cores, load_average};
+pub(crate) use host::proc_stat::{ThreadTimes, resident_bytes};
+pub(crate) use table::{Table, median};
 pub(crate) use target::{etcd_version, etcds, numbers};
 
 pub fn main() -> ExitCode {

@@ -1,66 +1,77 @@
-//! Failures of the leader, and how each one ends.
+//! Failures of a member, and how each one ends.
 
 use std::time::Duration;
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-use super::stream::WriteStream;
-use crate::testbed::process::{End, NodeIndex, ProcessCluster, Rule, SmallDisk};
+use super::setup::{Equipment, FailoverSetup};
+use super::stream::{CallMix, WriteStream};
+use crate::testbed::process::{End, NodeIndex, Rule};
 
-/// Acknowledged writes before the node is restarted.
-const WRITES_BEFORE_RESTART: u64 = 40;
+/// Acknowledged writes that show that an outage has ended.
+const RECOVERY_WRITES: u64 = 40;
+/// Some faults are never overcome while they last.
+const OUTAGE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum LeaderFailure {
-    /// kill -9
+pub enum MemberFailure {
+    /// No failure: shows the shortest outage that can be measured
+    None,
+    /// kill -9 of the leader
     Kill,
-    /// SIGSTOP: the process is frozen, its connections stay open
+    /// The same, with 2 GiB of resident memory
+    KillLarge,
+    /// SIGSTOP: the leader is frozen, its connections stay open
     Pause,
-    /// Outgoing partition: what it sends to the others does not arrive
+    /// Nothing passes between the leader and the other members
+    Cut,
+    /// What the leader sends to the others does not arrive
     CutOut,
-    /// Incoming partition: what the others send to it does not arrive
+    /// What the others send to the leader does not arrive
     CutIn,
-    /// Its disk blocks all I/O without errors; needs root
+    /// The leader's disk blocks all I/O without errors; needs root
     HungDisk,
-    /// SIGTERM
+    /// SIGTERM to the leader
     Stop,
     /// Leadership transfer on request
     Transfer,
+    /// A follower is frozen until all calls of the round have ended; half of the calls are reads
+    PauseFollower,
 }
 
-impl LeaderFailure {
-    pub const ALL: [Self; 7] =
-        [Self::Kill, Self::Pause, Self::CutOut, Self::CutIn, Self::HungDisk, Self::Stop, Self::Transfer];
-
+impl MemberFailure {
     pub fn title(self) -> &'static str {
         match self {
-            Self::Kill => "killed with -9",
-            Self::Pause => "paused",
-            Self::CutOut => "cut off, outgoing",
-            Self::CutIn => "cut off, incoming",
-            Self::HungDisk => "disk hangs",
-            Self::Stop => "stopped with SIGTERM",
-            Self::Transfer => "transfers leadership",
+            Self::None => "none",
+            Self::Kill => "leader killed",
+            Self::KillLarge => "leader killed, 2 GiB resident",
+            Self::Pause => "leader frozen",
+            Self::Cut => "leader cut off",
+            Self::CutOut => "leader cut off, outgoing",
+            Self::CutIn => "leader cut off, incoming",
+            Self::HungDisk => "leader's disk hangs",
+            Self::Stop => "leader stopped with SIGTERM",
+            Self::Transfer => "leadership transferred",
+            Self::PauseFollower => "follower frozen",
         }
     }
 
-    /// For 99 of 100 rounds.
-    pub fn p99_target(self) -> Duration {
-        Duration::from_millis(match self {
-            Self::Kill => 1500,
-            Self::Pause | Self::CutOut | Self::CutIn => 2000,
-            Self::HungDisk => 3000,
-            Self::Stop | Self::Transfer => 100,
-        })
+    pub(super) fn equipment(self) -> Equipment {
+        match self {
+            Self::Cut | Self::CutOut | Self::CutIn => Equipment::Links,
+            Self::HungDisk => Equipment::Disks,
+            _ => Equipment::None,
+        }
     }
 
-    pub fn needs_disks(self) -> bool {
-        self == Self::HungDisk
+    /// A client that writes only to the leader would never meet a frozen follower.
+    pub(super) fn call_mix(self) -> CallMix {
+        if self == Self::PauseFollower { CallMix::WritesAndReads } else { CallMix::Writes }
     }
 
-    /// On return the node runs, but may not have caught up.
+    /// On return all members run, but may not have caught up. A follower stays frozen.
     pub(super) async fn inject(
         self,
         setup: &mut FailoverSetup,
@@ -70,28 +81,37 @@ impl LeaderFailure {
     ) {
         let cluster = &mut setup.cluster;
         let others = (0..cluster.len()).filter(|index| *index != leader).collect::<Vec<_>>();
+        let follower = others[rand::random_range(0..others.len())];
+        // The end of a fault must not end the outage.
+        let outage = tokio::time::timeout(OUTAGE_MAX, stream.wait_writes(RECOVERY_WRITES));
+        let fault_time = async { drop(tokio::join!(tokio::time::sleep(fault), outage)) };
         match self {
-            Self::Kill => {
+            Self::None => fault_time.await,
+            Self::Kill | Self::KillLarge => {
                 cluster.kill9(leader);
-                stream.wait_writes(WRITES_BEFORE_RESTART).await;
+                stream.wait_writes(RECOVERY_WRITES).await;
                 cluster.spawn(leader);
             }
             Self::Pause => {
                 cluster.pause(leader);
-                tokio::time::sleep(fault).await;
+                fault_time.await;
                 cluster.resume(leader);
             }
-            Self::CutOut | Self::CutIn => {
+            Self::Cut | Self::CutOut | Self::CutIn => {
                 for other in others {
-                    let (from, to) = if self == Self::CutOut { (leader, other) } else { (other, leader) };
-                    cluster.links().set(End::Node(from), End::Node(to), Rule::held());
+                    if self != Self::CutIn {
+                        cluster.links().set(End::Node(leader), End::Node(other), Rule::held());
+                    }
+                    if self != Self::CutOut {
+                        cluster.links().set(End::Node(other), End::Node(leader), Rule::held());
+                    }
                 }
-                tokio::time::sleep(fault).await;
+                fault_time.await;
                 cluster.links().clear();
             }
             Self::HungDisk => {
                 setup.disks[leader].freeze().expect("a disk that was mounted can be frozen");
-                tokio::time::sleep(fault).await;
+                fault_time.await;
                 setup.disks[leader].thaw().expect("a frozen disk can be thawed");
                 // A hung disk may stop the node.
                 if !cluster.is_running(leader) {
@@ -100,19 +120,17 @@ impl LeaderFailure {
             }
             Self::Stop => {
                 cluster.terminate(leader).await;
-                stream.wait_writes(WRITES_BEFORE_RESTART).await;
+                stream.wait_writes(RECOVERY_WRITES).await;
                 cluster.spawn(leader);
             }
             Self::Transfer => {
-                cluster.move_leader(others[0]).await;
-                stream.wait_writes(WRITES_BEFORE_RESTART).await;
+                cluster.move_leader(follower).await;
+                stream.wait_writes(RECOVERY_WRITES).await;
+            }
+            Self::PauseFollower => {
+                cluster.pause(follower);
+                fault_time.await;
             }
         }
     }
-}
-
-pub(super) struct FailoverSetup {
-    pub cluster: ProcessCluster,
-    /// Empty if not needed. Dropped after the nodes, whose files are on them.
-    pub disks: Vec<SmallDisk>,
 }

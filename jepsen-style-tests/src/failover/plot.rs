@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::failure::LeaderFailure;
+use super::failure::MemberFailure;
 use super::record::{FailoverRecord, sorted_ms};
 
 const COLUMNS: usize = 2;
@@ -16,14 +16,10 @@ const BOTTOM: f64 = 38.0;
 const LEGEND_HEIGHT: f64 = 34.0;
 /// Okabe and Ito's palette, for red-green colour blindness.
 const COLOURS: [&str; 4] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7"];
-const TARGET_COLOUR: &str = "#888888";
 const STEPS_MS: [f64; 9] = [10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1000.0, 2000.0, 5000.0];
 
 pub(super) fn svg(record: &FailoverRecord) -> String {
-    let events: Vec<LeaderFailure> = LeaderFailure::ALL
-        .into_iter()
-        .filter(|event| record.rounds.get(event).is_some_and(|sides| !sides.is_empty()))
-        .collect();
+    let events: Vec<MemberFailure> = record.rounds.keys().copied().collect();
     let lines = events.len().div_ceil(COLUMNS).max(1);
     let (width, height) = (PANEL_WIDTH * COLUMNS as f64, LEGEND_HEIGHT + PANEL_HEIGHT * lines as f64);
     let mut out = format!(
@@ -54,11 +50,10 @@ fn colour(contender: usize) -> &'static str {
 
 fn legend(out: &mut String, record: &FailoverRecord) {
     let mut x = LEFT;
-    let names = record.contenders.iter().enumerate().map(|(index, side)| (side.label.as_str(), colour(index), ""));
-    let target = ("target: p99 of Holdfast", TARGET_COLOUR, " stroke-dasharray=\"4 3\"");
-    for (name, colour, dashes) in names.chain([target]) {
+    for (index, contender) in record.contenders.iter().enumerate() {
+        let (name, colour) = (&contender.label, colour(index));
         let end = x + 24.0;
-        put(out, &format!("<path d=\"M{x} 18H{end}\" stroke=\"{colour}\" stroke-width=\"2\"{dashes}/>"));
+        put(out, &format!("<path d=\"M{x} 18H{end}\" stroke=\"{colour}\" stroke-width=\"2\"/>"));
         put(out, &format!("<text x=\"{}\" y=\"22\">{name}</text>", end + 6.0));
         x = end + 6.0 + 7.0 * name.len() as f64 + 18.0;
     }
@@ -71,8 +66,8 @@ struct Scale {
 }
 
 impl Scale {
-    fn of(outages: &[Vec<f64>], target: f64) -> Self {
-        let all = || outages.iter().flatten().copied().filter(|ms| *ms > 0.0).chain([target]);
+    fn of(outages: &[Vec<f64>]) -> Self {
+        let all = || outages.iter().flatten().copied().filter(|ms| *ms > 0.0);
         Self { least: all().fold(f64::MAX, f64::min) / 1.2, most: all().fold(0.0, f64::max) * 1.2 }
     }
 
@@ -86,12 +81,11 @@ fn y(share: f64) -> f64 {
     TOP + (1.0 - share) * (PANEL_HEIGHT - TOP - BOTTOM)
 }
 
-fn panel(out: &mut String, record: &FailoverRecord, event: LeaderFailure) {
+fn panel(out: &mut String, record: &FailoverRecord, event: MemberFailure) {
     let outages: Vec<Vec<f64>> = (0..record.contenders.len()).map(|index| sorted_ms(record.of(event, index))).collect();
-    let target = event.p99_target().as_secs_f64() * 1000.0;
-    let scale = Scale::of(&outages, target);
+    let scale = Scale::of(&outages);
     let (right, bottom) = (PANEL_WIDTH - RIGHT, y(0.0));
-    put(out, &format!("<text x=\"{LEFT}\" y=\"20\" font-size=\"13\">The leader: {}</text>", event.title()));
+    put(out, &format!("<text x=\"{LEFT}\" y=\"20\" font-size=\"13\">Failure: {}</text>", event.title()));
     for share in [0.0, 0.5, 0.99] {
         let at = y(share);
         put(out, &format!("<path d=\"M{LEFT} {at:.1}H{right}\" stroke=\"#dddddd\"/>"));
@@ -110,8 +104,6 @@ fn panel(out: &mut String, record: &FailoverRecord, event: LeaderFailure) {
         out,
         &format!("<text x=\"{middle}\" y=\"{:.1}\" text-anchor=\"middle\">ms without a write</text>", bottom + 30.0),
     );
-    let at = scale.x(target);
-    put(out, &format!("<path d=\"M{at:.1} {TOP}V{bottom:.1}\" stroke=\"{TARGET_COLOUR}\" stroke-dasharray=\"4 3\"/>"));
     for (index, outages) in outages.iter().enumerate().filter(|(_, outages)| !outages.is_empty()) {
         put(out, &curve(outages, &scale, colour(index)));
     }
@@ -130,21 +122,24 @@ fn curve(outages: &[f64], scale: &Scale, colour: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::super::record::{FailoverRound, FailoverTarget};
+    use super::super::writer::Writer;
     use super::*;
 
     #[test]
     fn plot_has_a_curve_per_server_and_a_panel_per_failure() {
         let mut record = FailoverRecord {
-            contenders: ["a", "b"].map(|label| FailoverTarget { label: label.to_owned(), is_etcd: false }).to_vec(),
+            contenders: ["a", "b"]
+                .map(|label| FailoverTarget { label: label.to_owned(), writer: Writer::Plain })
+                .to_vec(),
             every_ms: 5,
             fault_ms: 3000,
             rounds: std::collections::BTreeMap::new(),
             circumstances: Vec::new(),
         };
         for (side, outage_us) in [(0, 500_000), (0, 700_000), (1, 1_500_000)] {
-            record.push(LeaderFailure::Kill, side, FailoverRound { outage_us, ..FailoverRound::default() });
+            record.push(MemberFailure::Kill, side, FailoverRound { outage_us, ..FailoverRound::default() });
         }
-        record.push(LeaderFailure::Stop, 0, FailoverRound { outage_us: 20_000, ..FailoverRound::default() });
+        record.push(MemberFailure::Stop, 0, FailoverRound { outage_us: 20_000, ..FailoverRound::default() });
         let drawn = svg(&record);
         assert_eq!(drawn.matches("<g ").count(), 2);
         assert_eq!(drawn.matches("fill=\"none\"").count(), 3);

@@ -6,27 +6,41 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::FailoverError;
-use super::failure::LeaderFailure;
+use super::failure::MemberFailure;
+use super::writer::Writer;
+use crate::bench::median;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FailoverRound {
     pub outage_us: u64,
-    pub acknowledged: u64,
-    /// Certainly not executed.
-    pub failed: u64,
-    /// Unknown outcome.
-    pub unknown: u64,
-    /// Longer than [`super::stream::HUNG_AFTER`], whatever the outcome.
-    pub hung: u64,
-    pub slowest_ms: u64,
+    pub elections: u64,
+    pub calls: CallCounts,
     /// At the end of the round.
     pub load: f64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct CallCounts {
+    pub sent: u64,
+    /// Includes timeouts and unknown outcomes.
+    pub failed: u64,
+    pub slowest_ms: u64,
+}
+
+impl CallCounts {
+    pub fn merge(self, other: Self) -> Self {
+        Self {
+            sent: self.sent + other.sent,
+            failed: self.failed + other.failed,
+            slowest_ms: self.slowest_ms.max(other.slowest_ms),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverTarget {
     pub label: String,
-    pub is_etcd: bool,
+    pub writer: Writer,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -35,7 +49,7 @@ pub struct FailoverRecord {
     pub every_ms: u64,
     pub fault_ms: u64,
     /// By failure, then by contender.
-    pub rounds: BTreeMap<LeaderFailure, Vec<Vec<FailoverRound>>>,
+    pub rounds: BTreeMap<MemberFailure, Vec<Vec<FailoverRound>>>,
     /// Machine and build.
     pub circumstances: Vec<String>,
 }
@@ -44,37 +58,23 @@ pub struct FailoverRecord {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Summary {
     pub rounds: usize,
-    pub p50_ms: f64,
-    pub p99_ms: f64,
+    pub median_ms: f64,
     pub max_ms: f64,
-    pub requests: u64,
-    pub failed: u64,
-    pub unknown: u64,
-    pub hung: u64,
-    pub slowest_ms: u64,
+    pub elections: u64,
+    pub calls: CallCounts,
 }
 
 impl Summary {
     /// `None` if there are no rounds.
     pub fn of(rounds: &[FailoverRound]) -> Option<Self> {
         let outages = sorted_ms(rounds);
-        let at = |percent: usize| outages.get((outages.len() * percent).div_ceil(100).saturating_sub(1)).copied();
-        let sum = |part: fn(&FailoverRound) -> u64| rounds.iter().map(part).sum::<u64>();
         Some(Self {
             rounds: rounds.len(),
-            p50_ms: at(50)?,
-            p99_ms: at(99)?,
             max_ms: *outages.last()?,
-            requests: sum(|round| round.acknowledged + round.failed + round.unknown),
-            failed: sum(|round| round.failed),
-            unknown: sum(|round| round.unknown),
-            hung: sum(|round| round.hung),
-            slowest_ms: rounds.iter().map(|round| round.slowest_ms).max()?,
+            median_ms: median(outages),
+            elections: rounds.iter().map(|round| round.elections).sum(),
+            calls: rounds.iter().map(|round| round.calls).reduce(CallCounts::merge)?,
         })
-    }
-
-    pub fn success_percent(&self) -> f64 {
-        100.0 * (self.requests - self.failed - self.unknown) as f64 / self.requests.max(1) as f64
     }
 }
 
@@ -120,11 +120,11 @@ impl FailoverRecord {
         std::fs::write(path, text).map_err(|source| FailoverError::File { path: path.to_owned(), source })
     }
 
-    pub fn of(&self, event: LeaderFailure, contender: usize) -> &[FailoverRound] {
+    pub fn of(&self, event: MemberFailure, contender: usize) -> &[FailoverRound] {
         self.rounds.get(&event).and_then(|rounds| rounds.get(contender)).map_or(&[], Vec::as_slice)
     }
 
-    pub fn push(&mut self, event: LeaderFailure, contender: usize, round: FailoverRound) {
+    pub fn push(&mut self, event: MemberFailure, contender: usize, round: FailoverRound) {
         let all = self.rounds.entry(event).or_default();
         all.resize(self.contenders.len(), Vec::new());
         all[contender].push(round);
@@ -137,17 +137,16 @@ mod tests {
 
     fn round(outage_ms: u64) -> FailoverRound {
         let outage_us = outage_ms * 1000;
-        FailoverRound { outage_us, acknowledged: 98, failed: 1, unknown: 1, hung: 1, slowest_ms: outage_ms, load: 0.5 }
+        let calls = CallCounts { sent: 100, failed: 1, slowest_ms: outage_ms };
+        FailoverRound { outage_us, elections: 1, calls, load: 0.5 }
     }
 
     #[test]
-    fn summary_has_sums_and_percentiles() {
+    fn summary_has_sums_and_the_median() {
         let rounds: Vec<FailoverRound> = (1..=100).rev().map(round).collect();
         let summary = Summary::of(&rounds).expect("there are rounds");
-        assert_eq!((summary.p50_ms, summary.p99_ms, summary.max_ms), (50.0, 99.0, 100.0));
-        assert_eq!((summary.requests, summary.failed, summary.unknown, summary.hung), (10_000, 100, 100, 100));
-        assert_eq!(summary.slowest_ms, 100);
-        assert!((summary.success_percent() - 98.0).abs() < 1e-9);
+        assert_eq!((summary.median_ms, summary.max_ms, summary.elections), (50.5, 100.0, 100));
+        assert_eq!(summary.calls, CallCounts { sent: 10_000, failed: 100, slowest_ms: 100 });
         assert_eq!(Summary::of(&[]), None);
     }
 
@@ -156,17 +155,17 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("record.json");
         let fresh = |label: &str| FailoverRecord {
-            contenders: vec![FailoverTarget { label: label.to_owned(), is_etcd: false }],
+            contenders: vec![FailoverTarget { label: label.to_owned(), writer: Writer::Plain }],
             every_ms: 5,
             fault_ms: 3000,
             rounds: BTreeMap::new(),
             circumstances: Vec::new(),
         };
         let mut record = FailoverRecord::open(Some(&path), fresh("one")).expect("nothing is there yet");
-        record.push(LeaderFailure::CutIn, 0, round(7));
+        record.push(MemberFailure::CutIn, 0, round(7));
         record.save(Some(&path)).expect("saved");
         let again = FailoverRecord::open(Some(&path), fresh("one")).expect("the same");
-        assert_eq!(again.of(LeaderFailure::CutIn, 0), [round(7)]);
+        assert_eq!(again.of(MemberFailure::CutIn, 0), [round(7)]);
         record.note(&["here".to_owned()]);
         record.note(&["here".to_owned(), "later".to_owned()]);
         assert_eq!(record.circumstances, ["here", "later"]);

@@ -1,93 +1,83 @@
 //! The table of a record, in Markdown.
 
-use std::fmt::Write as _;
-
-use super::failure::LeaderFailure;
 use super::record::{FailoverRecord, Summary};
-use super::stream::HUNG_AFTER;
+use crate::bench::Table;
 
-/// Nothing needs escaping: all fields are numbers and this program's own names.
+const COLUMNS: [&str; 9] = [
+    "failure",
+    "server",
+    "rounds",
+    "median outage, ms",
+    "longest outage, ms",
+    "elections",
+    "calls",
+    "failed",
+    "slowest call, ms",
+];
+
 pub(super) fn render(record: &FailoverRecord) -> String {
-    let mut text = String::new();
-    for line in &record.circumstances {
-        push(&mut text, &format!("- {line}"));
-    }
-    let all = record.rounds.values().flatten().flatten();
-    let loads: Vec<f64> = all.map(|round| round.load).collect();
-    let (least, most) = loads.iter().fold((f64::MAX, 0f64), |(least, most), load| (least.min(*load), most.max(*load)));
-    if !loads.is_empty() {
-        push(&mut text, &format!("- load average during the rounds: {least:.1} to {most:.1}"));
+    let mut notes = record.circumstances.clone();
+    let loads = record.rounds.values().flatten().flatten().map(|round| round.load);
+    if let (Some(least), Some(most)) = (loads.clone().reduce(f64::min), loads.reduce(f64::max)) {
+        notes.push(format!("load average during the rounds: {least:.1} to {most:.1}"));
     }
     let (every, fault) = (record.every_ms, record.fault_ms);
-    push(&mut text, &format!("- a write every {every} ms; pauses, partitions and hung disks last {fault} ms"));
-    let hangs = HUNG_AFTER.as_secs_f64();
-    push(&mut text, "");
-    push(
-        &mut text,
-        &format!(
-            "| the leader | server | rounds | outage p50 ms | p99 ms | max ms | target p99 ms | requests | rejected | \
-             outcome unknown | over {hangs} s | slowest ms | succeeded |"
-        ),
-    );
-    push(&mut text, "|---|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|");
-    for event in LeaderFailure::ALL {
-        for (index, contender) in record.contenders.iter().enumerate() {
-            if let Some(summary) = Summary::of(record.of(event, index)) {
-                let target = if contender.is_etcd { String::new() } else { event.p99_target().as_millis().to_string() };
-                push(&mut text, &row(event, &contender.label, &target, &summary));
-            }
+    notes.push(format!("a write every {every} ms; pauses, partitions and hung disks last at least {fault} ms"));
+    let mut table = Table::new(COLUMNS.map(str::to_owned).to_vec());
+    for (event, sides) in &record.rounds {
+        for (contender, rounds) in record.contenders.iter().zip(sides) {
+            let Some(Summary { rounds, median_ms, max_ms, elections, calls }) = Summary::of(rounds) else { continue };
+            table.rows.push(vec![
+                event.title().to_owned(),
+                contender.label.clone(),
+                rounds.to_string(),
+                format!("{median_ms:.0}"),
+                format!("{max_ms:.0}"),
+                elections.to_string(),
+                calls.sent.to_string(),
+                calls.failed.to_string(),
+                calls.slowest_ms.to_string(),
+            ]);
         }
     }
-    text
+    with_notes(&notes, &table)
 }
 
-fn push(text: &mut String, line: &str) {
-    // Writing to a String cannot fail.
-    let _written = writeln!(text, "{line}");
-}
-
-fn row(event: LeaderFailure, label: &str, target: &str, summary: &Summary) -> String {
-    let Summary { rounds, p50_ms, p99_ms, max_ms, requests, failed, unknown, hung, slowest_ms } = *summary;
-    let success = summary.success_percent();
-    format!(
-        "| {} | {label} | {rounds} | {p50_ms:.0} | {p99_ms:.0} | {max_ms:.0} | {target} | {requests} | {failed} | \
-         {unknown} | {hung} | {slowest_ms} | {success:.2} % |",
-        event.title()
-    )
+pub(super) fn with_notes(notes: &[String], table: &Table) -> String {
+    let list: String = notes.iter().map(|note| format!("- {note}\n")).collect();
+    format!("\n{list}\n{}", table.render())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::record::{FailoverRound, FailoverTarget};
+    use super::super::failure::MemberFailure;
+    use super::super::record::{CallCounts, FailoverRound, FailoverTarget};
+    use super::super::writer::Writer;
     use super::*;
 
     #[test]
     fn report_has_a_row_per_measured_failure_and_server() {
         let mut record = FailoverRecord {
             contenders: ["ours", "theirs"]
-                .map(|label| FailoverTarget { label: label.to_owned(), is_etcd: label == "theirs" })
+                .map(|label| FailoverTarget { label: label.to_owned(), writer: Writer::Plain })
                 .to_vec(),
             every_ms: 5,
             fault_ms: 3000,
             rounds: std::collections::BTreeMap::new(),
             circumstances: vec!["somewhere".to_owned()],
         };
-        let round = FailoverRound {
-            outage_us: 612_000,
-            acknowledged: 999,
-            unknown: 1,
-            slowest_ms: 700,
-            ..FailoverRound::default()
-        };
-        record.push(LeaderFailure::Kill, 0, round.clone());
-        record.push(LeaderFailure::Stop, 1, round);
+        let calls = CallCounts { sent: 1000, failed: 3, slowest_ms: 700 };
+        let round = FailoverRound { outage_us: 612_000, elections: 2, calls, load: 0.0 };
+        record.push(MemberFailure::Kill, 0, round.clone());
+        record.push(MemberFailure::Pause, 1, round);
         let text = render(&record);
-        let rows: Vec<&str> = text.lines().filter(|line| line.contains("612")).collect();
+        let lines = text.lines().filter(|line| line.contains("612"));
+        let rows: Vec<String> = lines.map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         assert_eq!(
             rows,
             [
-                "| killed with -9 | ours | 1 | 612 | 612 | 612 | 1500 | 1000 | 0 | 1 | 0 | 700 | 99.90 % |",
-                "| stopped with SIGTERM | theirs | 1 | 612 | 612 | 612 |  | 1000 | 0 | 1 | 0 | 700 | 99.90 % |",
+                "| leader killed | ours | 1 | 612 | 612 | 2 | 1000 | 3 | 700 |",
+                "| leader frozen | theirs | 1 | 612 | 612 | 2 | 1000 | 3 | 700 |",
             ]
         );
     }

@@ -1,24 +1,28 @@
-//! Writes at a constant rate, each in its own task, so that a slow write does not delay the next.
+//! Calls at a constant rate, each in its own task, so that a slow call does not delay the next.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use holdfast_client::{Client, ExecutionStatus};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
-use super::record::FailoverRound;
-use crate::testbed::process::{ProcessCluster, WAIT_TIMEOUT, until};
+use super::gaps::Gaps;
+use super::record::CallCounts;
+use super::writer::Caller;
+use crate::testbed::process::{WAIT_TIMEOUT, until};
 
-const CLIENTS: usize = 8;
 const KEYS: u64 = 1000;
-const VALUE_BYTES: usize = 100;
-/// More than a client's longest timeout times any rate used here.
-const IN_FLIGHT_MAX: usize = 8192;
-/// A request that takes longer counts as hung.
-pub const HUNG_AFTER: Duration = Duration::from_millis(2500);
+/// More than a call's timeout times the highest rate.
+const IN_FLIGHT_MAX: u32 = 16_384;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CallMix {
+    Writes,
+    /// A linearizable read beside each write.
+    WritesAndReads,
+}
 
 /// Stops sending when dropped.
 pub(super) struct WriteStream {
@@ -27,16 +31,13 @@ pub(super) struct WriteStream {
 }
 
 struct Shared {
+    every: Duration,
     acknowledged: AtomicU64,
-    write_gap: Mutex<WriteGap>,
-    /// For requests sent from now on.
-    round: Mutex<Arc<Mutex<FailoverRound>>>,
+    write_gaps: Mutex<Gaps>,
+    send_gaps: Mutex<Gaps>,
+    /// For calls sent from now on.
+    counts: Mutex<Arc<Mutex<CallCounts>>>,
     permits: Arc<Semaphore>,
-}
-
-struct WriteGap {
-    last: Instant,
-    longest: Duration,
 }
 
 impl Drop for WriteStream {
@@ -46,30 +47,37 @@ impl Drop for WriteStream {
 }
 
 impl WriteStream {
-    pub fn start(cluster: &ProcessCluster, every: Duration) -> Self {
+    /// Uses the callers in turn.
+    pub fn start(callers: Vec<Caller>, every: Duration, mix: CallMix) -> Self {
+        let gaps = Gaps::new(Instant::now(), every);
         let shared = Arc::new(Shared {
+            every,
             acknowledged: AtomicU64::new(0),
-            write_gap: Mutex::new(WriteGap { last: Instant::now(), longest: Duration::ZERO }),
-            round: Mutex::default(),
-            permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            write_gaps: Mutex::new(gaps),
+            send_gaps: Mutex::new(gaps),
+            counts: Mutex::default(),
+            permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize)),
         });
-        let clients: Vec<Client> = (0..CLIENTS).map(|_| cluster.client()).collect();
-        let sender = tokio::spawn(send(clients, every, Arc::clone(&shared))).abort_handle();
+        let sender = tokio::spawn(send(callers, mix, Arc::clone(&shared))).abort_handle();
         Self { shared, sender }
     }
 
-    /// Requests sent from now on count for this round, even if they end later.
-    pub fn begin(&self) -> Arc<Mutex<FailoverRound>> {
-        let round = Arc::new(Mutex::new(FailoverRound::default()));
-        *self.shared.round.lock() = Arc::clone(&round);
-        *self.shared.write_gap.lock() = WriteGap { last: Instant::now(), longest: Duration::ZERO };
-        round
+    /// Ends the warm-up. Only calls sent from now on are counted.
+    pub fn begin(&self) {
+        let gaps = Gaps::new(Instant::now(), self.shared.every);
+        *self.shared.counts.lock() = Arc::default();
+        *self.shared.write_gaps.lock() = gaps;
+        *self.shared.send_gaps.lock() = gaps;
     }
 
-    /// Since the round began, including the current one.
-    pub fn longest_write_gap(&self) -> Duration {
-        let silence = self.shared.write_gap.lock();
-        silence.longest.max(silence.last.elapsed())
+    /// Between acknowledged writes, including the current gap.
+    pub fn write_gaps(&self) -> Gaps {
+        self.shared.write_gaps.lock().ended_at(Instant::now())
+    }
+
+    /// Between sent writes. The machine causes these, not the cluster.
+    pub fn send_gaps(&self) -> Gaps {
+        self.shared.send_gaps.lock().ended_at(Instant::now())
     }
 
     /// Waits until this many more writes are acknowledged.
@@ -85,54 +93,55 @@ impl WriteStream {
         .await;
     }
 
-    pub fn stop(&self) {
+    /// Stops sending, and waits for all calls; each ends within its timeout.
+    pub async fn drain(self) -> CallCounts {
         self.sender.abort();
-    }
-
-    /// Waits for all requests; each ends within its client's timeout.
-    pub async fn drain(self) {
-        self.stop();
-        let all = u32::try_from(IN_FLIGHT_MAX).unwrap_or(u32::MAX);
-        let drained = tokio::time::timeout(WAIT_TIMEOUT, self.shared.permits.acquire_many(all)).await;
-        let _all_seats = drained.expect("a client's request has no end").expect("seats are not closed");
+        let drained = tokio::time::timeout(WAIT_TIMEOUT, self.shared.permits.acquire_many(IN_FLIGHT_MAX)).await;
+        let _all_permits = drained.expect("a call has no end").expect("the semaphore is not closed");
+        *self.shared.counts.lock().lock()
     }
 }
 
-async fn send(clients: Vec<Client>, every: Duration, shared: Arc<Shared>) {
+async fn send(callers: Vec<Caller>, mix: CallMix, shared: Arc<Shared>) {
     // Makes up for late ticks, which keeps the rate constant.
-    let mut clock = tokio::time::interval(every);
-    let value = "v".repeat(VALUE_BYTES);
-    for (number, client) in (0u64..).zip(clients.iter().cycle()) {
+    let mut clock = tokio::time::interval(shared.every);
+    for (number, caller) in (0u64..).zip(callers.iter().cycle()) {
         clock.tick().await;
-        let Ok(permit) = Arc::clone(&shared.permits).acquire_owned().await else { return };
-        let put = client.put(format!("failover/{:04}", number % KEYS), value.as_str());
-        let (shared, round) = (Arc::clone(&shared), shared.round.lock().clone());
-        tokio::spawn(async move {
-            let _seat = permit;
-            let sent = Instant::now();
-            let execution = put.await.map(drop).map_err(|error| error.execution_status());
-            let took = sent.elapsed();
-            if execution.is_ok() {
-                shared.acknowledge();
-            }
-            let mut round = round.lock();
-            match execution {
-                Ok(()) | Err(ExecutionStatus::Executed) => round.acknowledged += 1,
-                Err(ExecutionStatus::NotExecuted) => round.failed += 1,
-                Err(ExecutionStatus::Unknown) => round.unknown += 1,
-            }
-            round.hung += u64::from(took > HUNG_AFTER);
-            round.slowest_ms = round.slowest_ms.max(u64::try_from(took.as_millis()).unwrap_or(u64::MAX));
-        });
+        Shared::end_gap(&shared.send_gaps);
+        let key = format!("failover/{:04}", number % KEYS);
+        if mix == CallMix::WritesAndReads {
+            shared.spawn_call(caller.clone().get(key.clone())).await;
+        }
+        let put = Arc::clone(&shared).write(caller.clone(), key);
+        shared.spawn_call(put).await;
     }
 }
 
 impl Shared {
-    fn acknowledge(&self) {
-        self.acknowledged.fetch_add(1, Ordering::Relaxed);
-        let mut silence = self.write_gap.lock();
-        let now = Instant::now();
-        silence.longest = silence.longest.max(now - silence.last);
-        silence.last = now;
+    async fn write(self: Arc<Self>, caller: Caller, key: String) -> bool {
+        let is_acknowledged = caller.put(key).await;
+        if is_acknowledged {
+            self.acknowledged.fetch_add(1, Ordering::Relaxed);
+            Self::end_gap(&self.write_gaps);
+        }
+        is_acknowledged
+    }
+
+    async fn spawn_call(&self, call: impl Future<Output = bool> + Send + 'static) {
+        let permit = Arc::clone(&self.permits).acquire_owned().await.expect("the semaphore is not closed");
+        let counts = Arc::clone(&self.counts.lock());
+        tokio::spawn(async move {
+            let _permit = permit;
+            let sent = Instant::now();
+            let is_success = call.await;
+            let slowest_ms = u64::try_from(sent.elapsed().as_millis()).unwrap_or(u64::MAX);
+            let mut counts = counts.lock();
+            *counts = counts.merge(CallCounts { sent: 1, failed: u64::from(!is_success), slowest_ms });
+        });
+    }
+
+    fn end_gap(gaps: &Mutex<Gaps>) {
+        let mut gaps = gaps.lock();
+        *gaps = gaps.ended_at(Instant::now());
     }
 }

@@ -11,7 +11,7 @@ use clap::{Parser, Subcommand};
 #[cfg(not(madsim))]
 use holdfast_jepsen::corruption::{self, CorruptionArgs};
 #[cfg(not(madsim))]
-use holdfast_jepsen::failover::{self, FailoverArgs};
+use holdfast_jepsen::failover::{self, FailoverArgs, StabilityArgs};
 #[cfg(not(madsim))]
 use holdfast_jepsen::soak::{self, SoakArgs};
 
@@ -30,6 +30,8 @@ enum Command {
     #[cfg(not(madsim))]
     Failover(FailoverArgs),
     #[cfg(not(madsim))]
+    Stability(StabilityArgs),
+    #[cfg(not(madsim))]
     Corruption(CorruptionArgs),
     #[cfg(not(madsim))]
     Soak(SoakArgs),
@@ -42,6 +44,8 @@ fn main() -> ExitCode {
         Command::Run(run) => run.run(),
         #[cfg(not(madsim))]
         Command::Failover(args) => failover::main(&args),
+        #[cfg(not(madsim))]
+        Command::Stability(args) => failover::stability_main(&args),
         #[cfg(not(madsim))]
         Command::Corruption(args) => corruption::main(&args),
         #[cfg(not(madsim))]

@@ -44,6 +44,7 @@ pub use agent::AgentProcess;
 pub use cluster::ProcessCluster;
 pub use cluster_spec::{PeerHosts, ProcessClusterSpec, ProxyMode, Scheme, Server};
 pub use command::command;
+pub use faults::cgroup::Cgroup;
 pub use faults::corruption::CorruptLog;
 pub use faults::disk::{DiskError, SmallDisk};
 pub use http::{http_get, metric_value, try_http_get};

@@ -6,7 +6,7 @@ use holdfast_jepsen::testbed::process::{Load, ProcessCluster, ProcessClusterSpec
 
 use super::{ctl, expect_in_order};
 
-/// For a machine that runs other tests too. docs/reference/benchmarks.md has the gaps on a quiet one.
+/// For a machine that runs other tests too. compat/gaps.sh measures the gaps on a quiet one.
 const MAX_GAP: &str = "--max-gap=5s";
 
 async fn start() -> ProcessCluster {

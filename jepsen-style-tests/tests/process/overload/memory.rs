@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -16,7 +15,9 @@ use holdfast_client::proto::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
 };
 use holdfast_client::{Client, Put, Txn};
-use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, server_behind, skip, until};
+use holdfast_jepsen::testbed::process::{
+    Cgroup, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, server_behind, skip, until,
+};
 use prost::Message;
 use tokio::task::JoinSet;
 
@@ -29,30 +30,11 @@ const FLOOD_TIME: Duration = Duration::from_secs(60);
 const ROUND_TIME: Duration = Duration::from_secs(15);
 const KEYS: usize = 20_000;
 
-/// Removed when dropped, after the member has ended.
-struct Cgroup(PathBuf);
-
-impl Cgroup {
-    fn create() -> Result<Self, String> {
-        let parent = std::env::var_os("HOLDFAST_TEST_CGROUP").ok_or("HOLDFAST_TEST_CGROUP is not set")?;
-        let path = PathBuf::from(parent).join(format!("holdfast-test-{}", std::process::id()));
-        std::fs::create_dir(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        let cgroup = Self(path);
-        let set = |file: &str, bytes: usize| {
-            let file = std::fs::OpenOptions::new().write(true).open(cgroup.0.join(file));
-            file.and_then(|mut file| file.write_all(bytes.to_string().as_bytes()))
-        };
-        let limited = set("memory.max", LIMIT_BYTES).or_else(|_| set("memory.limit_in_bytes", LIMIT_BYTES));
-        limited.map_err(|error| format!("memory controller: {error}"))?;
-        let _may_have_no_swap = set("memory.swap.max", 0).or_else(|_| set("memory.swappiness", 0));
-        Ok(cgroup)
-    }
-}
-
-impl Drop for Cgroup {
-    fn drop(&mut self) {
-        let _still_in_use = std::fs::remove_dir(&self.0);
-    }
+fn limited_cgroup() -> Result<Cgroup, String> {
+    let cgroup = Cgroup::create()?;
+    cgroup.set("memory.max", LIMIT_BYTES).or_else(|_| cgroup.set("memory.limit_in_bytes", LIMIT_BYTES))?;
+    let _may_have_no_swap = cgroup.set("memory.swap.max", 0).or_else(|_| cgroup.set("memory.swappiness", 0));
+    Ok(cgroup)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -202,10 +184,11 @@ async fn peaks_of_shares(client: &Client) -> BTreeMap<String, u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_with_one_gibibyte_survives_all_floods_at_once() {
-    let (cgroup, folder) = (Cgroup::create(), tempfile::tempdir().expect("a temporary folder"));
+    let (cgroup, folder) = (limited_cgroup(), tempfile::tempdir().expect("a temporary folder"));
     let spec = ProcessClusterSpec::holdfast(1).flag("--quota-backend-bytes", "16GiB");
     let spec = match &cgroup {
-        Ok(Cgroup(path)) => {
+        Ok(cgroup) => {
+            let path = cgroup.path();
             spec.program(server_behind(folder.path(), &format!("echo $$ > '{}/cgroup.procs' && exec", path.display())))
         }
         Err(reason) => {

@@ -1,5 +1,6 @@
 //! A cluster of processes with its active faults.
 
+pub(super) mod cgroup;
 pub(super) mod corruption;
 pub(super) mod disk;
 pub(super) mod node_disk;
