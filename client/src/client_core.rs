@@ -1,10 +1,12 @@
 //! What the clones of a client share: connections, the health of endpoints, the known leader, and all limits.
 
 use std::future::Future;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::join_all;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::{ResponseHeader, StatusRequest, StatusResponse};
@@ -14,22 +16,23 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::auth::Identity;
-use crate::call::ReadLatency;
+use crate::call::Latencies;
 use crate::call::budget::RetryBudget;
 use crate::call::idempotency::KeySource;
 use crate::call::priority::InFlightLimits;
 use crate::connection::conflict::ConflictCheck;
-use crate::connection::connect::{Connector, not_connected};
+use crate::connection::connect::{Connector, not_connected, request_timeout_text};
 use crate::connection::discovery::Discovery;
 use crate::connection::endpoints::{Connection, Endpoint, Endpoints, TermChange};
 use crate::connection::leader_search::LeaderSearch;
+use crate::connection::silence::{self, Wait};
 use crate::coordination::lease::KeptLeases;
 use crate::retry::{self, FailureKind};
 use crate::stats::Counters;
 use crate::{Options, rt};
 
-/// Other requests skip an endpoint that has not answered by then: it may hang or be partitioned. Longer than a busy
-/// server takes, shorter than two elections.
+/// Other requests skip an endpoint that has not answered by then, even if it answers pings: its disk may hang. Longer
+/// than a busy server takes, shorter than two election timeouts.
 const SLOW_ENDPOINT_AFTER: Duration = Duration::from_millis(750);
 /// The part of a request's time that one endpoint may use if the request can go to another.
 pub(crate) const ATTEMPT_SHARE: f64 = 0.4;
@@ -48,7 +51,7 @@ pub(crate) struct ClientCore {
     pub(crate) discovery: Discovery,
     pub(crate) conflict_check: ConflictCheck,
     pub(crate) keys: KeySource,
-    pub(crate) read_latency: ReadLatency,
+    pub(crate) latencies: Latencies,
     pub(crate) counters: Counters,
     pub(crate) kept_leases: KeptLeases,
     identity: Option<Identity>,
@@ -68,7 +71,7 @@ impl ClientCore {
             discovery: Discovery::default(),
             conflict_check: ConflictCheck::default(),
             keys: KeySource::default(),
-            read_latency: ReadLatency::default(),
+            latencies: Latencies::default(),
             counters: Counters::default(),
             kept_leases: KeptLeases::default(),
             identity: options.login.clone().map(Identity::new),
@@ -109,17 +112,25 @@ impl ClientCore {
         self.authenticate_connection(slot, connection, deadline).await
     }
 
-    /// Like [`connection`](Self::connection), with a short timeout if there are other endpoints. The attempt goes on in
+    /// Like [`connection`](Self::connection), but gives up early if there are other endpoints. The attempt goes on in
     /// the background, so slow endpoints are reached in the end. Fails if the endpoints belong to unrelated primaries.
     pub(crate) async fn quick_connection(
+        self: &Arc<Self>,
+        slot: &Arc<Endpoint>,
+        deadline: rt::Instant,
+    ) -> Result<Connection, Status> {
+        if !self.endpoints.has_several() {
+            return self.connection(slot, deadline).await;
+        }
+        self.unless_left(slot, Wait::Answer, pin!(self.checked_connection(slot, deadline))).await
+    }
+
+    async fn checked_connection(
         self: &Arc<Self>,
         slot: &Endpoint,
         deadline: rt::Instant,
     ) -> Result<Connection, Status> {
         let wait = rt::time_until(deadline).mul_f64(ATTEMPT_SHARE).min(SLOW_ENDPOINT_AFTER);
-        if !self.endpoints.has_several() {
-            return self.connection(slot, deadline).await;
-        }
         let late = |status| {
             let is_late = crate::connection::connect::is_connect_deadline_exceeded(&status);
             if is_late { not_connected(format_args!("no response: {}, {wait:.0?}", slot.address)) } else { status }
@@ -187,18 +198,31 @@ impl ClientCore {
     pub(crate) fn update_topology(self: &Arc<Self>, slot: &Endpoint, header: Option<&ResponseHeader>) {
         slot.record_response(header.map(|header| header.member_id).filter(|&member| member != 0));
         self.endpoints.close_breaker(slot);
-        let Some(header) = header else { return };
+        if let Some(header) = header {
+            self.record_header(slot, header);
+        }
+    }
+
+    /// Records the cluster and the leader of an answer. Searches for a new leader only if the header does not name it,
+    /// or if its endpoint is unknown and no probe is about to find it.
+    pub(crate) fn record_header(self: &Arc<Self>, slot: &Endpoint, header: &ResponseHeader) {
         self.record_cluster(slot, header.cluster_id);
-        if self.endpoints.update_term(header.cluster_id, header.raft_term) == TermChange::NewTerm {
+        if self.endpoints.record_leader(header) == TermChange::Unchanged {
+            return;
+        }
+        if header.leader_id == 0 || self.endpoints.leader_address().is_none() && !self.discovery.is_probing() {
             self.start_leader_search();
         }
     }
 
     /// Records a failure: updates the endpoint's health, its connection and the known leader.
     pub(crate) fn record_failure(self: &Arc<Self>, slot: &Endpoint, connection: &Connection, status: &Status) {
+        if silence::is_left(status) {
+            return;
+        }
         let about_leadership = retry::is_leadership_error(status);
         if about_leadership {
-            self.endpoints.set_leader(None);
+            self.endpoints.forget_leader();
             self.start_leader_search();
         }
         let transport = retry::is_transport_error(status);
@@ -240,7 +264,7 @@ impl ClientCore {
     pub(crate) async fn find_leader(self: &Arc<Self>) -> Option<u64> {
         let mut slots = self.endpoints.all();
         slots.retain(|slot| !slot.is_excluded());
-        let answers = join_all(slots.iter().map(|slot| self.status_of(slot))).await;
+        let answers = join_all(slots.iter().map(|slot| self.status_of(slot).map(Result::ok))).await;
         let named = answers.iter().map(|answer| answer.as_ref().map(|status| status.leader));
         let endpoints = slots.iter().map(|slot| slot.address.clone());
         *self.last_search.lock() = Some(LeaderSearch::new(endpoints.zip(named)));
@@ -249,21 +273,26 @@ impl ClientCore {
         let newest = answers.filter(|status| status.leader != 0).max_by_key(|status| status.raft_term);
         let term = |status: &StatusResponse| self.endpoints.term(status.header.unwrap_or_default().cluster_id);
         let leader = newest.filter(|status| status.raft_term >= term(status)).map(|status| status.leader);
-        self.endpoints.set_leader(leader);
+        if leader.is_none() {
+            self.endpoints.forget_leader();
+        }
         leader
     }
 
-    pub(crate) async fn status_of(self: &Arc<Self>, slot: &Endpoint) -> Option<StatusResponse> {
-        let connection = self.open(slot, rt::Instant::now() + LEADER_SEARCH_TIMEOUT).await.ok()?;
+    /// Records the endpoint's member and the leader at once, so that an endpoint that hangs does not delay the news.
+    pub(crate) async fn status_of(self: &Arc<Self>, slot: &Endpoint) -> Result<StatusResponse, Status> {
+        let connection = self.open(slot, rt::Instant::now() + LEADER_SEARCH_TIMEOUT).await?;
         let mut stub = MaintenanceClient::new(connection.channel);
-        let answer = rt::timeout(LEADER_SEARCH_TIMEOUT, stub.status(StatusRequest {})).await.ok()?.ok()?.into_inner();
-        let header = answer.header.as_ref()?;
+        let sent = rt::Instant::now();
+        let answer = rt::timeout(LEADER_SEARCH_TIMEOUT, stub.status(StatusRequest {})).await;
+        let answer = answer.map_err(|_| Status::deadline_exceeded(request_timeout_text(&slot.address)))??.into_inner();
+        slot.record_round_trip(sent);
+        let header = answer.header.ok_or_else(|| Status::internal("status without a header"))?;
         slot.record_member_id(header.member_id);
         if answer.leader != 0 {
             self.endpoints.close_breaker(slot);
         }
-        self.record_cluster(slot, header.cluster_id);
-        self.endpoints.update_term(header.cluster_id, header.raft_term);
-        Some(answer)
+        self.record_header(slot, &ResponseHeader { leader_id: answer.leader, ..header });
+        Ok(answer)
     }
 }

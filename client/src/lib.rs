@@ -64,9 +64,9 @@
 //! each priority: [`Options::concurrency`].
 //!
 //! A failed request is repeated until its deadline, with exponential backoff and full jitter; [`retry`] has the rules.
-//! Retries and [hedged reads](Options::hedge_reads) add at most 10 % to the requests of a client and its clones, plus a
-//! reserve of 200. A client with fewer than 100 requests a second may still retry 10 times a second. [`Client::stats`]
-//! has the counters.
+//! Retries and the [second copies of late calls](#failover) add at most 10 % to the requests of a client and its
+//! clones, plus a reserve of 200. A client with fewer than 100 requests a second may still retry 10 times a second.
+//! [`Client::stats`] has the counters.
 //!
 //! # Reads that may be stale
 //!
@@ -194,6 +194,23 @@
 //! to the leader if it is known, else to any member. Each endpoint has a circuit breaker: after a failure it is skipped
 //! for a while, and then tested by one request. See [`Options`] for the timeouts, all finite, and
 //! [`Client::sync_endpoints`] to follow membership changes. A [`Connector`] replaces TCP by another transport.
+//!
+//! # Failover
+//!
+//! Give the client the endpoints of all members. It needs no tuning: what counts as late follows the latencies that it
+//! measures. It learns of a new leader from the next answer.
+//!
+//! - A late read of one key, and a late write of up to 64 KiB with an idempotency key, also go to a second member. The
+//!   first answer counts. A write is late after twice the usual time, and at least 25 ms.
+//! - When any answer is late, the client pings the member. A member is *silent* if it does not answer in time, or has
+//!   lost touch with the others, while another member does better. Its reads, writes with a key, watches, renewals and
+//!   waits for locks then move, and it gets no new calls until it answers again.
+//! - A write without a key is sent once. If its member freezes, it ends with [`Error::OutcomeUnknown`].
+//! - While a watch waits, its member is pinged four times a second. So a client that only watches leaves a frozen
+//!   member, or one that is cut off, within a second. A client that waits for nothing sends no such pings.
+//!
+//! A serializable read that moves may see an older state than the one before it. With etcd, all of this applies except
+//! to writes, which have no keys there.
 //!
 //! # A primary and its secondaries
 //!

@@ -14,8 +14,9 @@ pub struct Options {
     pub connect_timeout: Duration,
     /// Timeout for one request over all attempts. Sent with the request, so that a server drops expired work.
     pub request_timeout: Duration,
-    /// Wait for a read, or a write with an idempotency key, before it is also sent to another endpoint. Doubles with
-    /// each attempt. A write without a key gets all time that is left, because it could not be repeated anyway.
+    /// Wait for a read, or a write with an idempotency key, before it is also sent to another endpoint, although the
+    /// first one answers pings. Doubles with each attempt. A write without a key gets all time that is left, because it
+    /// could not be repeated anyway.
     pub read_attempt_timeout: Duration,
     /// Interval of HTTP/2 pings on an idle connection. At least [`KEEP_ALIVE_INTERVAL_MIN`].
     pub keep_alive_interval: Duration,
@@ -37,7 +38,7 @@ pub struct Options {
     /// Limits for the requests in flight, by priority.
     pub concurrency: Concurrency,
     /// Whether a linearizable read of one key is also sent to a second member if it takes longer than 95 % of the
-    /// recent ones. Reads with [`Priority::P2`](crate::Priority::P2) never are.
+    /// recent ones. Reads with [`Priority::P2`](crate::Priority::P2) never are. Either way, reads leave a silent member.
     pub hedge_reads: bool,
 }
 

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::telemetry::Instruments;
 use crate::{BreakerState, Client};
 
-/// What a client and its clones have done since it was created. Watches, keep-alives and the client's own queries for
-/// the leader and the feature level are not counted.
+/// What a client and its clones have done since it was created. Watches, keep-alives and the client's own pings and
+/// queries for the leader and the feature level are not counted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClientStats {
@@ -14,9 +14,9 @@ pub struct ClientStats {
     pub requests: u64,
     /// Messages handed to a connection: first attempts, retries and hedges.
     pub attempts: u64,
-    /// Repetitions of an attempt that may have reached a server.
+    /// Repetitions of an attempt that may have reached a server, also of one that waits at a silent member.
     pub retries: u64,
-    /// Second copies of slow reads.
+    /// Second copies of late requests.
     pub hedges: u64,
     /// Requests that failed because the retry budget had no token in time.
     pub retries_denied: u64,

@@ -8,13 +8,15 @@ use futures::future::Either;
 use tokio::sync::SemaphorePermit;
 use tonic::{Code, Response, Status};
 
-use super::overdue::Overdue;
-use super::{HasHeader, Reply, Route};
+use super::exchange::{AttemptError, no_response};
+use super::overdue::{Overdue, Success};
+use super::{HasHeader, Reply, Route, is_header_only};
 use crate::call::idempotency::{KeyRejection, WriteKey, keys_unsupported};
 use crate::client_core::ClientCore;
 use crate::connection::conflict::is_conflict;
 use crate::connection::connect::{Channel, is_connect_deadline_exceeded, is_not_connected};
 use crate::connection::endpoints::{Endpoint, Target};
+use crate::connection::silence::{self, Wait};
 use crate::retry::{self, Backoff, FailureKind, RequestKind};
 use crate::stats::Count;
 use crate::telemetry::RequestSpan;
@@ -45,6 +47,10 @@ pub(super) struct Call<'a, Q, S> {
     pub(super) timeouts: u32,
     /// The first failure of a write that may have been executed.
     pub(super) doubt: Option<Status>,
+    /// When the first attempt since the last failure was sent.
+    pub(super) first_sent: Option<rt::Instant>,
+    /// The attempt was begun because the one before it is late or on a silent endpoint.
+    pub(super) is_hedge: bool,
     last_failure: Option<Status>,
     /// The last rejection by a cluster that is not the primary. It names the primary.
     not_primary: Option<Status>,
@@ -76,6 +82,8 @@ where
             key: None,
             timeouts: 0,
             doubt: None,
+            first_sent: None,
+            is_hedge: false,
             last_failure: None,
             not_primary: None,
             avoided: None,
@@ -101,7 +109,7 @@ where
         self.client.settings.priority.unwrap_or(Priority::P1)
     }
 
-    fn latest_start(&self) -> rt::Instant {
+    pub(super) fn latest_start(&self) -> rt::Instant {
         let latest = self.deadline - ((self.deadline - self.begun) / 10).min(FINAL_MARGIN_MAX);
         if !self.route.is_scan {
             return latest;
@@ -135,37 +143,60 @@ where
     /// The reply of any attempt, also of an overdue one.
     async fn first_success(&mut self) -> Result<Reply<R>, Status> {
         let overdue = Overdue::new();
-        let reply = match overdue.race(self.repeat(&overdue)).await {
-            Either::Right((slot, response)) => self.accept(&slot, response),
-            Either::Left(Err(status)) if retry::classify(&status) != FailureKind::Rejected => {
-                let (slot, response) =
-                    rt::timeout_at(self.deadline, overdue.success()).await.ok().flatten().ok_or(status)?;
-                self.accept(&slot, response)
+        let mut success = match overdue.race(self.repeat(&overdue)).await {
+            Either::Right(success) | Either::Left(Ok(success)) => success,
+            Either::Left(Err(status)) if retry::classify(&status) == FailureKind::Rejected => return Err(status),
+            Either::Left(Err(status)) => {
+                let success = rt::timeout_at(self.deadline, overdue.success()).await.ok().flatten();
+                self.doubt.take_if(|_| overdue.is_nothing_executed());
+                success.ok_or(status)?
             }
-            Either::Left(result) => result?,
         };
+        // The attempt that was executed has the whole response.
+        if is_header_only(&success.1) {
+            success = self.wait_for_overdue(&overdue).await.unwrap_or(success);
+        }
         self.key.iter().for_each(WriteKey::record_success);
-        Ok(reply)
+        Ok(self.accept(success, &overdue))
+    }
+
+    /// Waits a while for the attempts that are still running.
+    async fn wait_for_overdue(&self, overdue: &Overdue<F>) -> Option<Success<R>> {
+        let wait = rt::time_until(self.deadline).min(self.core.options.read_attempt_timeout);
+        rt::timeout(wait, overdue.success()).await.ok().flatten()
     }
 
     /// Makes attempts until one succeeds. Fails with the status that explains most.
-    async fn repeat(&mut self, overdue: &Overdue<F>) -> Result<Reply<R>, Status> {
+    async fn repeat(&mut self, overdue: &Overdue<F>) -> Result<Success<R>, Status> {
+        let mut kept = None;
         loop {
+            let acquired = self.acquire_endpoint(kept.take(), overdue).await;
             // An earlier failure explains more than the deadline or a limit of the client.
-            let (permit, slot) =
-                self.acquire_endpoint().await.map_err(|status| self.last_failure.take().unwrap_or(status))?;
+            let (permit, slot) = acquired.map_err(|status| self.last_failure.take().unwrap_or(status))?;
             let failure = match self.attempt(&slot, overdue).await {
-                Ok(reply) => return Ok(reply),
-                Err(status) if is_connect_deadline_exceeded(&status) => {
-                    return Err(self.last_failure.take().unwrap_or(status));
+                Ok(response) => return Ok((slot, response)),
+                Err(AttemptError::Hedged) => {
+                    self.prepare_hedge(slot);
+                    kept = Some(permit);
+                    continue;
                 }
-                Err(status) if matches!(self.route.target, Target::At(_)) => status,
-                Err(status) => self.core.check_for_switch(&slot, status),
+                Err(AttemptError::Failed(status)) => status,
+            };
+            if is_connect_deadline_exceeded(&failure) {
+                return Err(self.last_failure.take().unwrap_or(failure));
+            }
+            let failure = match self.route.target {
+                Target::At(_) => failure,
+                Target::Leader | Target::Any | Target::Zone(_) => self.core.check_for_switch(&slot, failure),
             };
             // A request that waits for its retry must not keep new ones waiting.
             drop(permit);
             tracing::debug!(endpoint = slot.address, status = %failure, "attempt failed");
             self.span.record_failure(&slot.address, &failure);
+            (self.first_sent, self.is_hedge) = (None, false);
+            if let Some(success) = self.resolve_doubt(&failure, overdue).await {
+                return Ok(success);
+            }
             if !self.prepare_retry(slot, &failure) || !self.wait_for_retry(&failure).await {
                 return Err(failure);
             }
@@ -173,12 +204,44 @@ where
         }
     }
 
-    /// Waits for a permit of the request's priority, and for an endpoint.
-    async fn acquire_endpoint(&self) -> Result<(SemaphorePermit<'a>, Arc<Endpoint>), Status> {
+    fn prepare_hedge(&mut self, late: Arc<Endpoint>) {
+        if self.route.request_kind == RequestKind::Write {
+            self.record_doubt(&no_response(&late));
+        }
+        self.is_hedge = true;
+        self.avoided = Some(late);
+    }
+
+    /// A rejection is not recorded under the write's key, so it counts only if all other attempts have failed with a
+    /// proof too. Waits for them, and returns the response if one succeeds.
+    async fn resolve_doubt(&mut self, failure: &Status, overdue: &Overdue<F>) -> Option<Success<R>> {
+        overdue.record_failure(failure);
+        let is_final = retry::classify(failure) == FailureKind::Rejected || KeyRejection::of(failure).is_some();
+        if self.doubt.is_some()
+            && is_final
+            && let Some(success) = self.wait_for_overdue(overdue).await
+        {
+            return Some(success);
+        }
+        self.doubt.take_if(|_| overdue.is_nothing_executed());
+        None
+    }
+
+    /// Waits for a permit of the request's priority, unless it has `kept` one, and for an endpoint.
+    async fn acquire_endpoint(
+        &self,
+        mut kept: Option<SemaphorePermit<'a>>,
+        overdue: &Overdue<F>,
+    ) -> Result<(SemaphorePermit<'a>, Arc<Endpoint>), Status> {
         let (core, latest_start) = (self.core, self.latest_start());
         loop {
-            let permit = core.in_flight.acquire(self.priority(), latest_start).await?;
-            if let Some(other) = self.avoided.as_ref().and_then(|slot| core.endpoints.pick_other(slot)) {
+            let permit = match kept.take() {
+                Some(permit) => permit,
+                None => core.in_flight.acquire(self.priority(), latest_start).await?,
+            };
+            if let Some(other) =
+                self.avoided.as_ref().and_then(|slot| core.endpoints.pick_other(slot, &overdue.endpoints()))
+            {
                 return Ok((permit, other));
             }
             // A serializable read can succeed on a member whose breaker opened for lack of a leader.
@@ -200,10 +263,7 @@ where
         }
     }
 
-    async fn attempt(&mut self, slot: &Arc<Endpoint>, overdue: &Overdue<F>) -> Result<Reply<R>, Status> {
-        if self.can_hedge() {
-            return self.hedged_read(slot, overdue).await;
-        }
+    async fn attempt(&mut self, slot: &Arc<Endpoint>, overdue: &Overdue<F>) -> Result<Response<R>, AttemptError> {
         let connection = self.connect(slot).await?;
         // A write without a key gets here again only if it was not executed, so it can still get one.
         let wants_key = self.route.accepts_key && self.core.options.idempotency == Idempotency::Automatic;
@@ -211,14 +271,17 @@ where
             let is_accepted = match self.core.accepts_keys(self.deadline).await {
                 Some(is_accepted) => is_accepted,
                 None => {
-                    Box::pin(self.core.server_accepts_keys(slot, &connection, self.attempt_wait_with(true))).await?
+                    let query = self.core.server_accepts_keys(slot, &connection, self.attempt_wait_with(true));
+                    Box::pin(self.core.unless_left(slot, Wait::Answer, query)).await?
                 }
             };
             self.key = is_accepted.then(|| self.core.keys.next_key());
         }
         if self.key.as_ref().is_some_and(|key| self.doubt.is_some() || !key.is_automatic()) {
-            Box::pin(self.core.require_holdfast(slot, &connection, self.attempt_wait())).await?;
+            let query = self.core.require_holdfast(slot, &connection, self.attempt_wait());
+            Box::pin(self.core.unless_left(slot, Wait::Answer, query)).await?;
         }
+        self.first_sent.get_or_insert_with(rt::Instant::now);
         self.exchange(slot, &connection, overdue).await
     }
 
@@ -244,10 +307,8 @@ where
         self.avoided = (self.route.has_choice() && (is_in_doubt || !is_write)).then_some(slot);
         self.timeouts += u32::from(retry::is_timeout(failure));
         if is_write && is_in_doubt {
-            self.doubt.get_or_insert_with(|| failure.clone());
-            let Some(key) = &self.key else { return self.route.is_idempotent };
-            self.deadline = self.deadline.min(rt::Instant::now() + key.repeat_time_left());
-            return true;
+            self.record_doubt(failure);
+            return self.can_repeat();
         }
         // A number that waits for a retry would keep the server from dropping the later records of its session.
         self.key.take_if(|key| key.is_automatic() && self.doubt.is_none());
@@ -256,6 +317,14 @@ where
             && is_not_connected(failure)
             && self.begun.elapsed() >= CONNECT_RETRY_MAX;
         !is_unreachable && retry::can_retry(self.route.request_kind, kind)
+    }
+
+    /// Records that a write may have been executed, or may still be.
+    fn record_doubt(&mut self, failure: &Status) {
+        self.doubt.get_or_insert_with(|| failure.clone());
+        if let Some(key) = &self.key {
+            self.deadline = self.deadline.min(rt::Instant::now() + key.repeat_time_left());
+        }
     }
 
     /// Handles a key that the cluster cannot use. Returns whether the write may be sent with another key, or none.
@@ -287,11 +356,18 @@ where
         if earliest >= latest {
             return false;
         }
-        rt::sleep_until((earliest + self.backoff.step()).min(latest)).await;
-        if retry::is_unsent(failure) {
-            return true;
+        // The loss of one endpoint is no reason to keep the others waiting.
+        let is_first_loss = self.last_failure.is_none() && retry::is_transport_error(failure);
+        let is_urgent = silence::is_left(failure) || is_first_loss && self.core.endpoints.has_several();
+        if !is_urgent {
+            rt::sleep_until((earliest + self.backoff.step()).min(latest)).await;
         }
-        let has_token = self.core.budget.take_for_retry(self.priority(), latest).await;
+        retry::is_unsent(failure) || self.take_retry_token().await
+    }
+
+    /// False if the budget has none in time.
+    pub(super) async fn take_retry_token(&self) -> bool {
+        let has_token = self.core.budget.take_for_retry(self.priority(), self.latest_start()).await;
         self.core.counters.add(if has_token { Count::Retry } else { Count::RetryDenied });
         has_token
     }

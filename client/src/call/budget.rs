@@ -1,7 +1,7 @@
 //! The retry budget: it limits the load that retries and hedges add when the cluster is in trouble.
 //!
-//! Each retry and each hedge takes one token, and ten requests earn one. A client starts with a reserve, which only
-//! retries may use. So for a client that sends at least 100 requests in each second:
+//! Each retry and each hedge takes one token, and ten requests earn one. A client starts with a reserve, of which
+//! hedges may use only a little. So for a client that sends at least 100 requests in each second:
 //!
 //! ```text
 //! retries + hedges <= requests / 10 + 200
@@ -20,6 +20,9 @@ use crate::{Priority, rt};
 const TOKEN: u32 = 10;
 /// Enough for 100 callers to fail twice in one failover: on the old leader, and on a member without a leader.
 const RESERVE: u32 = 200 * TOKEN;
+/// The part of the reserve that hedges may use, so that a new client can hedge. One hedge is enough to show a silent
+/// endpoint, and the other requests then move as retries.
+const HEDGE_RESERVE: u32 = 10 * TOKEN;
 /// Limits the burst of retries after a long time without failures: one for each request that is in flight by default.
 const CREDIT_MAX: u32 = RESERVE + 4096 * TOKEN;
 /// This time without a request refills the reserve as much as a request does.
@@ -86,9 +89,9 @@ impl RetryBudget {
         }
     }
 
-    /// Takes a token for a hedge, if there is one beyond the reserve.
+    /// Takes a token for a hedge, if there is one beyond what retries may need.
     pub(crate) fn try_take_for_hedge(&self) -> bool {
-        self.balance.lock().take(RESERVE, rt::Instant::now()).is_ok()
+        self.balance.lock().take(RESERVE - HEDGE_RESERVE, rt::Instant::now()).is_ok()
     }
 
     /// Takes a token for a retry, or waits for one. False if there is none by `deadline`.

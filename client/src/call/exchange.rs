@@ -1,15 +1,17 @@
 //! One attempt on one endpoint: its connection, metadata and timeout, and what its result shows about the endpoint.
 
 use std::future::Future;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_proto::metadata::{MAX_STALENESS_MS, REPLAYED, REPLAYED_HEADER};
+use futures::future::{Either, select};
+use holdfast_proto::metadata::{MAX_STALENESS_MS, REPLAYED};
 use tonic::{Code, Response, Status};
 
 use super::attempts::Call;
-use super::overdue::Overdue;
-use super::{HasHeader, Reply};
+use super::overdue::{Overdue, Success};
+use super::{HasHeader, Reply, is_header_only};
 use crate::call::idempotency::WriteKey;
 use crate::client_core::{ATTEMPT_SHARE, WAIT_MIN};
 use crate::connection::connect::{Channel, request_timeout_text};
@@ -18,6 +20,23 @@ use crate::retry::{self, RequestKind};
 use crate::rt;
 use crate::stats::Count;
 
+/// Why an attempt has brought no response.
+pub(super) enum AttemptError {
+    Failed(Status),
+    /// It goes on as an overdue attempt, and the next one begins at once.
+    Hedged,
+}
+
+impl From<Status> for AttemptError {
+    fn from(status: Status) -> Self {
+        Self::Failed(status)
+    }
+}
+
+pub(super) fn no_response(slot: &Endpoint) -> Status {
+    Status::new(Code::DeadlineExceeded, request_timeout_text(&slot.address))
+}
+
 impl<Q, R, S, F> Call<'_, Q, S>
 where
     Q: Clone,
@@ -25,7 +44,7 @@ where
     S: Fn(Channel, tonic::Request<Q>) -> F,
     F: Future<Output = Result<Response<R>, Status>>,
 {
-    pub(super) async fn connect(&self, slot: &Endpoint) -> Result<Connection, Status> {
+    pub(super) async fn connect(&self, slot: &Arc<Endpoint>) -> Result<Connection, Status> {
         match self.route.target {
             Target::At(_) if self.route.is_anonymous => self.core.open(slot, self.deadline).await,
             Target::At(_) => self.core.connection(slot, self.deadline).await,
@@ -39,44 +58,68 @@ where
         slot: &Arc<Endpoint>,
         connection: &Connection,
         overdue: &Overdue<F>,
-    ) -> Result<Reply<R>, Status> {
+    ) -> Result<Response<R>, AttemptError> {
         let (left, wait) = (rt::time_until(self.deadline), self.attempt_wait());
         // The process may have been paused since the attempt got its endpoint.
         if wait.is_zero() {
-            return Err(crate::connection::connect::connect_deadline_exceeded(&slot.address));
+            return Err(crate::connection::connect::connect_deadline_exceeded(&slot.address).into());
         }
         let repeat_time_left = self.key.as_ref().map_or(left, WriteKey::repeat_time_left);
         if self.doubt.is_some() && repeat_time_left.is_zero() {
-            return Err(Status::failed_precondition("idempotency key too old for another attempt"));
+            return Err(Status::failed_precondition("idempotency key too old for another attempt").into());
         }
         self.core.counters.add(Count::Attempt);
         // An overdue write must not be proposed after the server has forgotten its repetition.
         let timeout = left.min(repeat_time_left).max(wait);
         let mut response = Box::pin((self.send)(connection.channel.clone(), self.message(timeout)));
-        let outcome = if self.route.has_choice() {
-            self.core.await_response(slot, wait, &mut response).await
-        } else {
-            rt::timeout(wait, &mut response).await.ok()
+        let outcome = {
+            let hedge = pin!(self.wait_for_hedge(slot, overdue));
+            let answer = async {
+                match select(&mut response, hedge).await {
+                    Either::Left((result, _)) => Some(result),
+                    Either::Right(_) => None,
+                }
+            };
+            if self.route.has_choice() {
+                self.core.await_response(slot, wait, answer).await
+            } else {
+                rt::timeout(wait, answer).await.ok()
+            }
         };
-        let result = outcome.unwrap_or_else(|| {
-            if wait < timeout {
+        let status = match outcome {
+            Some(Some(Ok(response))) => return Ok(response),
+            Some(Some(Err(status))) => status,
+            Some(None) => {
                 overdue.push(slot, response);
+                return Err(AttemptError::Hedged);
             }
-            Err(Status::new(Code::DeadlineExceeded, request_timeout_text(&slot.address)))
-        });
-        result.map(|response| self.accept(slot, response)).inspect_err(|status| {
-            if wait >= WAIT_MIN || !retry::is_timeout(status) {
-                self.core.record_failure(slot, connection, status);
+            None => {
+                if wait < timeout {
+                    overdue.push(slot, response);
+                }
+                no_response(slot)
             }
-        })
+        };
+        if wait >= WAIT_MIN || !retry::is_timeout(&status) {
+            self.core.record_failure(slot, connection, &status);
+        }
+        Err(status.into())
     }
 
-    pub(super) fn accept(&self, slot: &Endpoint, response: Response<R>) -> Reply<R> {
-        let replayed = response.metadata().get(REPLAYED).inspect(|_| self.core.counters.add(Count::Replay));
-        let is_header_only = replayed.is_some_and(|kept| kept == REPLAYED_HEADER);
+    pub(super) fn accept(&self, (slot, response): Success<R>, overdue: &Overdue<F>) -> Reply<R> {
+        if response.metadata().contains_key(REPLAYED) {
+            self.core.counters.add(Count::Replay);
+        }
+        let is_header_only = is_header_only(&response);
         let message = response.into_inner();
-        self.core.update_topology(slot, message.header());
+        self.core.update_topology(&slot, message.header());
+        self.record_winner(&slot, overdue);
         Reply { message, is_header_only }
+    }
+
+    /// Whether another attempt may follow one that may have been executed.
+    pub(super) fn can_repeat(&self) -> bool {
+        self.route.request_kind == RequestKind::Read || self.key.is_some() || self.route.is_idempotent
     }
 
     /// A request that can be repeated leaves time for another endpoint, in case this one hangs.
@@ -86,8 +129,7 @@ where
 
     pub(super) fn attempt_wait_with(&self, has_key: bool) -> Duration {
         let left = rt::time_until(self.deadline);
-        let can_repeat = self.route.request_kind == RequestKind::Read || has_key || self.route.is_idempotent;
-        if !can_repeat || !self.route.has_choice() {
+        if !(has_key || self.can_repeat()) || !self.route.has_choice() {
             return left;
         }
         let mut wait = self.core.options.read_attempt_timeout;

@@ -1,36 +1,55 @@
-//! Hedged reads: a read that takes longer than 95 % of the recent ones is also sent to a second member.
+//! When an attempt that has not answered gets a second one on another member. The first goes on in `overdue`.
 //!
-//! Only linearizable reads of one key are hedged. They are cheap, and every member gives a correct result; serializable
-//! reads would go back in time when they change the member.
+//! ```text
+//!                                        it is late                         its endpoint is silent
+//!   a linearizable read of one key       after the 95th percentile          at once
+//!   a small write with a key             after twice that, at least 25 ms   at once
+//!   other reads, a large write, P2       never                              at once
+//!   a write without a key                never                              never
+//! ```
+//!
+//! The left column is a guess, so it has only cheap requests, and tokens that retries do not need. Serializable reads
+//! would go back in time when they change the member. The guess is what reaches a follower when the leader still
+//! answers pings, but no longer its followers. The right column is a retry: `connection/silence.rs` has the evidence.
+//!
+//! Until a request of its kind has succeeded, one is late when a ping would be.
 
-use std::future::Future;
+use std::future::{Future, pending};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{Either, select};
+use futures::future::select;
 use parking_lot::Mutex;
 use tonic::{Response, Status};
 
+use super::HasHeader;
 use super::attempts::Call;
 use super::overdue::Overdue;
-use super::{HasHeader, Reply};
 use crate::connection::connect::Channel;
-use crate::connection::endpoints::Endpoint;
+use crate::connection::endpoints::{Claim, Endpoint, LATE_MIN, Target};
+use crate::retry::RequestKind;
 use crate::stats::Count;
 use crate::{Priority, rt};
 
-/// Reads that the percentile is taken from.
+/// Requests that the percentile is taken from.
 const SAMPLES_MAX: usize = 200;
-/// The percentile is computed after every so many reads. There are no hedges before the first time.
+/// The percentile is computed after each of the first so many requests, and then after every so many.
 const SAMPLES_PER_UPDATE: usize = 20;
 /// Shorter delays are noise of the scheduler, and below the resolution of the timer.
-const HEDGE_DELAY_MIN: Duration = Duration::from_millis(2);
+const READ_HEDGE_DELAY_MIN: Duration = Duration::from_millis(2);
+/// A larger write is not sent twice on a guess.
+const SMALL_WRITE_BYTES_MAX: usize = 64 * 1024;
+/// A large write gets this much more time for each KiB, because a ping may wait behind its upload. 10 MB a second.
+const UPLOAD_TIME_PER_KIB: Duration = Duration::from_micros(100);
+/// With this many attempts still running, only a timeout begins another one.
+const OVERDUE_MAX: usize = 3;
 
-/// The latency of recent point reads.
+/// The latency of recent requests that may be hedged.
 #[derive(Default)]
-pub(crate) struct ReadLatency {
-    window: Mutex<Window>,
+pub(crate) struct Latencies {
+    point_reads: Mutex<Window>,
+    small_writes: Mutex<Window>,
 }
 
 #[derive(Default)]
@@ -41,22 +60,21 @@ struct Window {
     p95: Option<Duration>,
 }
 
-impl ReadLatency {
-    fn record(&self, latency: Duration) {
-        let window = &mut *self.window.lock();
-        match window.samples.get_mut(window.next) {
+impl Window {
+    fn record(&mut self, latency: Duration) {
+        match self.samples.get_mut(self.next) {
             Some(oldest) => *oldest = latency,
-            None => window.samples.push(latency),
+            None => self.samples.push(latency),
         }
-        window.next = (window.next + 1) % SAMPLES_MAX;
-        if window.next.is_multiple_of(SAMPLES_PER_UPDATE) {
-            let rank = window.samples.len() * 95 / 100 - 1;
-            window.p95 = Some(*window.samples.clone().select_nth_unstable(rank).1);
+        self.next = (self.next + 1) % SAMPLES_MAX;
+        if !self.has_enough_samples() || self.next.is_multiple_of(SAMPLES_PER_UPDATE) {
+            let rank = (self.samples.len() * 95 / 100).saturating_sub(1);
+            self.p95 = Some(*self.samples.clone().select_nth_unstable(rank).1);
         }
     }
 
-    fn hedge_delay(&self) -> Option<Duration> {
-        self.window.lock().p95.map(|p95| p95.max(HEDGE_DELAY_MIN))
+    fn has_enough_samples(&self) -> bool {
+        self.samples.len() >= SAMPLES_PER_UPDATE
     }
 }
 
@@ -67,43 +85,88 @@ where
     S: Fn(Channel, tonic::Request<Q>) -> F,
     F: Future<Output = Result<Response<R>, Status>>,
 {
-    pub(super) fn can_hedge(&self) -> bool {
-        let is_eligible = self.route.is_point_read && !self.route.is_serializable && self.priority() != Priority::P2;
-        is_eligible && self.core.options.hedge_reads
-    }
-
-    /// One attempt on `slot`, and perhaps one on another endpoint. The first success wins.
-    pub(super) async fn hedged_read(&self, slot: &Arc<Endpoint>, overdue: &Overdue<F>) -> Result<Reply<R>, Status> {
-        let sent = rt::Instant::now();
-        // Boxed, so that only a hedged request carries the state of two attempts.
-        let hedge = pin!(async {
-            rt::sleep(self.core.read_latency.hedge_delay()?).await;
-            Box::pin(self.hedge(slot, overdue)).await
-        });
-        let result = match select(pin!(self.read_at(slot, overdue)), hedge).await {
-            Either::Left((result, _)) => result,
-            Either::Right((Some(reply), _)) => {
-                slot.record_lost_hedge();
-                Ok(reply)
-            }
-            Either::Right((None, first)) => first.await,
-        };
-        result.inspect(|_| self.core.read_latency.record(sent.elapsed()))
-    }
-
-    /// `None` if a limit does not allow the hedge, or if it failed.
-    async fn hedge(&self, slow: &Arc<Endpoint>, overdue: &Overdue<F>) -> Option<Reply<R>> {
-        let other = self.core.endpoints.pick_other(slow)?;
-        let _permit = self.core.in_flight.try_acquire(self.priority())?;
-        if !self.core.budget.try_take_for_hedge() {
-            return None;
+    /// Returns when the attempt at `slot` should get a second one, whose token it has then taken.
+    pub(super) async fn wait_for_hedge(&self, slot: &Arc<Endpoint>, overdue: &Overdue<F>) {
+        if matches!(self.route.target, Target::At(_)) {
+            return pending().await;
         }
-        self.core.counters.add(Count::Hedge);
-        self.read_at(&other, overdue).await.ok()
+        let late_after = self.late_after(slot);
+        let after_silence = async {
+            // Also for a write without a key: the pings keep the next ones away.
+            self.core.wait_until_left(slot, Some(late_after)).await;
+            if !self.can_add_attempt(slot, overdue) || !Box::pin(self.take_retry_token()).await {
+                pending::<()>().await;
+            }
+        };
+        let after_delay = async {
+            if let Some(delay) = self.hedge_delay(late_after) {
+                rt::sleep(delay).await;
+                if self.try_hedge(slot, overdue) {
+                    return;
+                }
+            }
+            pending::<()>().await;
+        };
+        select(pin!(after_silence), pin!(after_delay)).await;
     }
 
-    async fn read_at(&self, slot: &Arc<Endpoint>, overdue: &Overdue<F>) -> Result<Reply<R>, Status> {
-        let connection = self.connect(slot).await?;
-        self.exchange(slot, &connection, overdue).await
+    /// Records that `winner` has answered, and the endpoints of the overdue attempts have not.
+    pub(super) fn record_winner(&self, winner: &Arc<Endpoint>, overdue: &Overdue<F>) {
+        let Some(latency) = self.first_sent.map(|sent| sent.elapsed()) else { return };
+        winner.record_call_latency(latency);
+        if let Some(window) = self.window() {
+            window.lock().record(latency);
+        }
+        for loser in overdue.endpoints().iter().filter(|loser| !Arc::ptr_eq(loser, winner)) {
+            loser.record_lost_hedge();
+            // A leader that is cut off has answered its last ping, but has now missed an election.
+            if latency >= loser.late_after() {
+                self.core.ping_now(loser);
+            }
+        }
+    }
+
+    /// The latencies of this kind of request, if it is cheap enough to be hedged.
+    fn window(&self) -> Option<&Mutex<Window>> {
+        let latencies = &self.core.latencies;
+        if self.route.is_point_read && !self.route.is_serializable {
+            return Some(&latencies.point_reads);
+        }
+        (self.route.accepts_key && self.route.request_bytes <= SMALL_WRITE_BYTES_MAX).then_some(&latencies.small_writes)
+    }
+
+    fn late_after(&self, slot: &Endpoint) -> Duration {
+        if let Some(p95) = self.window().and_then(|window| window.lock().p95) {
+            return (p95 * 2).max(LATE_MIN);
+        }
+        let kib = u32::try_from(self.route.request_bytes / 1024).unwrap_or(u32::MAX);
+        slot.late_after() + UPLOAD_TIME_PER_KIB * kib
+    }
+
+    /// `None` if the attempt is not hedged on a guess.
+    fn hedge_delay(&self, late_after: Duration) -> Option<Duration> {
+        let window = self.window().filter(|_| !self.is_hedge && self.priority() != Priority::P2)?;
+        if self.route.request_kind == RequestKind::Write {
+            return Some(late_after);
+        }
+        let window = window.lock();
+        let p95 = window.p95.filter(|_| window.has_enough_samples());
+        self.core.options.hedge_reads.then(|| p95.map_or(late_after, |p95| p95.max(READ_HEDGE_DELAY_MIN)))
+    }
+
+    fn can_add_attempt(&self, slot: &Endpoint, overdue: &Overdue<F>) -> bool {
+        // With the endpoints of an etcd and of its migration, a key may have gone to etcd, which ignores it.
+        let is_key_ignored = self.key.is_some() && slot.claim() == Claim::Etcd;
+        let has_time = rt::Instant::now() < self.latest_start();
+        self.can_repeat() && !is_key_ignored && has_time && overdue.endpoints().len() < OVERDUE_MAX
+    }
+
+    fn try_hedge(&self, slot: &Arc<Endpoint>, overdue: &Overdue<F>) -> bool {
+        let has_other = self.core.endpoints.pick_other(slot, &overdue.endpoints()).is_some();
+        let is_hedged = has_other && self.can_add_attempt(slot, overdue) && self.core.budget.try_take_for_hedge();
+        if is_hedged {
+            self.core.counters.add(Count::Hedge);
+        }
+        is_hedged
     }
 }

@@ -6,8 +6,8 @@
 //!   +------- token of the retry budget <- backoff <- may it be repeated? <- failure ----+
 //! ```
 //!
-//! `attempts` has the loop, `exchange` one attempt, `overdue` those that answer late, and `hedge` the second copy of a
-//! slow read. `retry` decides what may be repeated, `budget` how often, and `priority` how many requests are in flight.
+//! `attempts` has the loop, `exchange` one attempt, `overdue` those that answer late, and `hedge` when those get a
+//! second one. `retry` decides what may be repeated, `budget` how often, and `priority` how many are in flight.
 //!
 //! Every wait ends before the request's deadline. A write that may have been executed is repeated only with its key
 //! from `idempotency`.
@@ -29,11 +29,12 @@ use std::future::Future;
 use std::time::Duration;
 
 use holdfast_proto::etcdserverpb::{self as pb, ResponseHeader};
+use holdfast_proto::metadata::{REPLAYED, REPLAYED_HEADER};
 use holdfast_proto::v1::{self, BackupStatusResponse, FindRevisionResponse, FinishUpgradeResponse, LastScrubResponse};
 use tonic::{Response, Status};
 
 use attempts::Call;
-pub(crate) use hedge::ReadLatency;
+pub(crate) use hedge::Latencies;
 
 use crate::call::idempotency::KeyedWrite;
 use crate::connection::connect::{Channel, request_timeout_text};
@@ -129,6 +130,8 @@ pub(crate) struct Route {
     pub(crate) is_anonymous: bool,
     /// The method takes an idempotency key.
     pub(crate) accepts_key: bool,
+    /// The size of a write that takes a key.
+    pub(crate) request_bytes: usize,
     /// A write that may be repeated without a key, because a second execution has no effect.
     pub(crate) is_idempotent: bool,
     /// Reads one key, so a late response means a slow member and not a large result.
@@ -150,6 +153,7 @@ impl Route {
             timeout: None,
             is_anonymous: false,
             accepts_key: false,
+            request_bytes: 0,
             is_idempotent: false,
             is_point_read: false,
             is_scan: false,
@@ -180,6 +184,10 @@ struct Reply<R> {
     is_header_only: bool,
 }
 
+fn is_header_only<R>(response: &Response<R>) -> bool {
+    response.metadata().get(REPLAYED).is_some_and(|kept| kept == REPLAYED_HEADER)
+}
+
 impl Client {
     /// Sends `request`, and repeats it as `route` and the deadline allow.
     pub(crate) async fn unary<Q, R, F>(
@@ -203,10 +211,11 @@ impl Client {
         send: impl Fn(Channel, tonic::Request<Q>) -> F,
     ) -> Result<Q::Response, Error>
     where
-        Q: KeyedWrite,
+        Q: KeyedWrite + prost::Message,
         F: Future<Output = Result<Response<Q::Response>, Status>>,
     {
-        let route = if request.is_read_only() { Route::read() } else { Route { accepts_key: true, ..Route::write() } };
+        let write = Route { accepts_key: true, request_bytes: request.encoded_len(), ..Route::write() };
+        let route = if request.is_read_only() { Route::read() } else { write };
         let Reply { message, is_header_only } = Call::new(self, route, &request, send).run().await?;
         if is_header_only && request.needs_whole_response(&message) {
             let revision = message.header().map_or(0, |header| header.revision);

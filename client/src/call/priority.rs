@@ -80,8 +80,4 @@ impl InFlightLimits {
             retry::not_sent(Code::ResourceExhausted, message)
         })
     }
-
-    pub(crate) fn try_acquire(&self, priority: Priority) -> Option<SemaphorePermit<'_>> {
-        self.by_priority[priority as usize].try_acquire().ok()
-    }
 }

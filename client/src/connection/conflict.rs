@@ -69,7 +69,7 @@ impl ClientCore {
         let mut slots = self.endpoints.all();
         slots.retain(|slot| matches!(slot.claim(), Claim::Primary { .. } | Claim::Etcd));
         let renewals = slots.iter().map(|slot| async move {
-            if rt::timeout(CONFIRMATION_TIMEOUT, self.feature_level(slot)).await.is_err() {
+            if rt::timeout(CONFIRMATION_TIMEOUT, self.description_of(slot)).await.is_err() {
                 slot.record_claim(Claim::Silent);
             }
         });

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_proto::metadata::IDEMPOTENCY_FEATURE_LEVEL;
-use holdfast_proto::v1::DescribeRequest;
 use holdfast_proto::v1::topology_client::TopologyClient;
+use holdfast_proto::v1::{DescribeRequest, DescribeResponse};
 use tokio::sync::watch;
 use tonic::{Code, Status};
 
@@ -28,6 +28,8 @@ const SHORT_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest wait for the first probe of a request that can go on without its result.
 const FIRST_PROBE_WAIT_MAX: Duration = Duration::from_millis(500);
+/// Once most endpoints have answered, a caller that needs all of them waits at least this long for the rest.
+const REST_WAIT_MIN: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(crate) struct Discovery {
@@ -41,6 +43,8 @@ struct Findings {
     is_probing: bool,
     probes: u32,
     first_begun_at: Option<rt::Instant>,
+    /// When the first probe had the answers that requests cannot do without.
+    most_answered_at: Option<rt::Instant>,
     finished_at: Option<rt::Instant>,
     last_failure: Option<Status>,
 }
@@ -49,6 +53,10 @@ impl Discovery {
     /// Forgets a positive result, after a member has rejected a key.
     pub(crate) fn forget(&self) {
         self.findings.send_modify(|findings| (findings.accepts_keys, findings.finished_at) = (None, None));
+    }
+
+    pub(crate) fn is_probing(&self) -> bool {
+        self.findings.borrow().is_probing
     }
 
     fn accepts_keys(&self) -> Option<bool> {
@@ -95,7 +103,7 @@ impl ClientCore {
         wait: Duration,
     ) -> Result<bool, Status> {
         let level = match self.describe(slot, connection, wait).await {
-            Ok(level) => level,
+            Ok(description) => description.map(|description| description.feature_level),
             // A gateway may allow only etcd's methods.
             Err(status) if retry::classify(&status) == FailureKind::Rejected => None,
             Err(status) => {
@@ -137,19 +145,19 @@ impl ClientCore {
         connection: &Connection,
         wait: Duration,
     ) -> Result<(), Status> {
-        let level = self.describe(slot, connection, wait).await.map_err(|status| {
+        let description = self.describe(slot, connection, wait).await.map_err(|status| {
             self.record_failure(slot, connection, &status);
             retry::after_failed_probe(&status)
         })?;
-        level.map(drop).ok_or_else(keys_unsupported)
+        description.map(drop).ok_or_else(keys_unsupported)
     }
 
     /// Keeps the zones of the endpoints up to date. The first callers wait briefly for an endpoint in `zone`.
     pub(crate) async fn learn_zones(self: &Arc<Self>, zone: &str, deadline: rt::Instant) {
         let has_response = self.discovery.accepts_keys().is_some();
         self.start_probe(if has_response { REFRESH_INTERVAL } else { SHORT_REFRESH_INTERVAL });
-        let is_found = |_: &Findings| self.endpoints.all().iter().any(|slot| slot.is_in_zone(zone));
-        self.discovery.wait_for_first_probe(deadline, is_found).await;
+        let is_found = || self.endpoints.all().iter().any(|slot| slot.is_in_zone(zone));
+        self.wait_for_most_endpoints(deadline, REST_WAIT_MIN, is_found).await;
     }
 
     /// The first callers wait briefly for an endpoint of the primary. A secondary would serve some of their requests.
@@ -160,16 +168,31 @@ impl ClientCore {
             return;
         }
         self.start_probe(REFRESH_INTERVAL);
-        let begun = self.discovery.findings.borrow().first_begun_at.unwrap_or_else(rt::Instant::now);
-        let is_late = begun.elapsed() >= FIRST_PROBE_WAIT_MAX;
-        let is_decided = || (is_late || self.endpoints.has_most_claims()) && self.endpoints.is_choice_confirmed();
-        if !is_decided() {
-            self.discovery.wait_for_first_probe(deadline, |_| is_decided()).await;
-            // The other endpoints get as long again: enough for those that are up and equally near.
-            let rest = begun.elapsed().min(rt::time_until(begun + FIRST_PROBE_WAIT_MAX));
-            self.discovery.wait_until(rt::Instant::now() + rest.min(rt::time_until(deadline) / 4), |_| false).await;
-        }
+        self.wait_for_most_endpoints(deadline, Duration::ZERO, || false).await;
         self.endpoints.skip_choice_unless_probed();
+    }
+
+    /// Waits until `is_found`, or until most endpoints and one of the primary have answered the first probe. The rest
+    /// then get as long again, and `rest_min`: enough for those that are up and equally near.
+    async fn wait_for_most_endpoints(&self, deadline: rt::Instant, rest_min: Duration, is_found: impl Fn() -> bool) {
+        let Self { discovery, endpoints, .. } = self;
+        let begun = discovery.findings.borrow().first_begun_at.unwrap_or_else(rt::Instant::now);
+        let is_late = begun.elapsed() >= FIRST_PROBE_WAIT_MAX;
+        let has_most = || (is_late || endpoints.has_most_claims()) && endpoints.has_confirmed_choice();
+        discovery.wait_for_first_probe(deadline, |_| is_found() || has_most()).await;
+        if is_found() {
+            return;
+        }
+        let mut answered_at = rt::Instant::now();
+        discovery.findings.send_if_modified(|findings| {
+            answered_at = *findings.most_answered_at.get_or_insert(answered_at);
+            false
+        });
+        let end = (answered_at + (answered_at - begun).max(rest_min)).min(begun + FIRST_PROBE_WAIT_MAX);
+        let rest = rt::time_until(end).min(rt::time_until(deadline) / 4);
+        if !rest.is_zero() {
+            discovery.wait_until(rt::Instant::now() + rest, |_| is_found()).await;
+        }
     }
 
     /// Starts a probe, unless one is running or ended less than `age_max` ago.
@@ -199,7 +222,7 @@ impl ClientCore {
     }
 
     async fn probe(self: &Arc<Self>, slot: &Endpoint) {
-        let level = self.feature_level(slot).await;
+        let level = self.description_of(slot).await.map(|it| it.map_or(0, |description| description.feature_level));
         slot.record_probe();
         self.discovery.findings.send_modify(|findings| match level {
             // One member at the level is enough.
@@ -208,43 +231,47 @@ impl ClientCore {
         });
     }
 
-    /// 0 for a server without `Describe`.
-    pub(super) async fn feature_level(self: &Arc<Self>, slot: &Endpoint) -> Result<u32, Status> {
+    /// Like [`describe`](Self::describe), and connects first.
+    pub(super) async fn description_of(self: &Arc<Self>, slot: &Endpoint) -> Result<Option<DescribeResponse>, Status> {
         let timeout = self.options.read_attempt_timeout;
         let opened = self.open(slot, rt::Instant::now() + self.options.connect_timeout + timeout).await;
         let connection = opened.inspect_err(|_| slot.record_claim(Claim::Silent))?;
-        let level = self.describe(slot, &connection, timeout).await;
-        if level.as_ref().is_err_and(retry::is_transport_error) {
+        let description = self.describe(slot, &connection, timeout).await;
+        if description.as_ref().is_err_and(retry::is_transport_error) {
             slot.disconnect(&connection);
         }
-        level.map(Option::unwrap_or_default)
+        description
     }
 
-    /// Records the endpoint's zone, role and claim. Returns the feature level; `None` for a server without `Describe`.
+    /// Records the endpoint's member, zone, role and claim, and the leader. `None` for a server without `Describe`.
     pub(super) async fn describe(
         self: &Arc<Self>,
         slot: &Endpoint,
         connection: &Connection,
         wait: Duration,
-    ) -> Result<Option<u32>, Status> {
+    ) -> Result<Option<DescribeResponse>, Status> {
         let mut stub = TopologyClient::new(connection.channel.clone());
         // A member that is starting holds a call for a part of its timeout, and then reports what it waits for.
         let mut request = tonic::Request::new(DescribeRequest {});
         request.set_timeout(wait);
+        let sent = rt::Instant::now();
         match rt::timeout(wait, stub.describe(request)).await {
             Ok(Ok(response)) => {
+                slot.record_round_trip(sent);
                 let description = response.into_inner();
-                let cluster_id = description.header.unwrap_or_default().cluster_id;
-                self.endpoints.record_role(cluster_id, &description);
-                self.record_cluster(slot, cluster_id);
+                let header = description.header.unwrap_or_default();
+                self.endpoints.record_role(header.cluster_id, &description);
+                slot.record_member_id(header.member_id);
+                self.record_header(slot, &header);
                 slot.record_claim(Claim::of(&description));
-                slot.record_zone(description.zone);
-                Ok(Some(description.feature_level))
+                slot.record_zone(description.zone.clone());
+                Ok(Some(description))
             }
             Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                slot.record_round_trip(sent);
                 if self.endpoints.has_several() {
                     // Its answer names the cluster.
-                    self.status_of(slot).await;
+                    let _recorded = self.status_of(slot).await;
                 }
                 slot.record_claim(Claim::Etcd);
                 Ok(None)
@@ -263,8 +290,9 @@ impl ClientCore {
 }
 
 impl Client {
-    /// Waits up to 0.5 s for all endpoints, and checks that they do not belong to unrelated primaries. Every request
-    /// checks that too, but only with the endpoints that have answered so far. Needs no quorum.
+    /// Waits up to 0.5 s for the endpoints, and checks that they do not belong to unrelated primaries. Once most have
+    /// answered, the rest get as long again, and at least 50 ms. Every request checks that too, but only with the
+    /// endpoints that have answered so far. Needs no quorum.
     ///
     /// # Errors
     /// [`Error::Unavailable`], with a text that names two such endpoints.
@@ -273,7 +301,7 @@ impl Client {
             return Ok(());
         }
         self.core.start_probe(REFRESH_INTERVAL);
-        self.core.discovery.wait_for_first_probe(self.request_deadline(), |_| false).await;
+        self.core.wait_for_most_endpoints(self.request_deadline(), REST_WAIT_MIN, || false).await;
         self.core.require_one_primary().await.map_err(|status| retry::into_error(RequestKind::Read, &status))
     }
 

@@ -3,6 +3,7 @@
 //! ```text
 //! endpoints      selects the endpoint of an attempt, and remembers the leader
 //! breaker        skips an endpoint for a while after it has failed
+//! silence        pings an endpoint that is late or carries streams, and leaves it if it is frozen or cut off
 //! discovery      finds the zone of each endpoint, and whether the cluster accepts idempotency keys
 //! primary_search follows a switch of the primary, with the endpoints of several clusters
 //! conflict       fails requests while the endpoints belong to unrelated primaries
@@ -23,5 +24,6 @@ pub(crate) mod discovery;
 pub(crate) mod endpoints;
 pub(crate) mod leader_search;
 mod primary_search;
+pub(crate) mod silence;
 pub(crate) mod tls;
 mod trust;

@@ -54,7 +54,7 @@ impl ClientCore {
             }
             let core = Arc::clone(self);
             rt::spawn_detached(async move {
-                let _recorded = core.feature_level(&slot).await;
+                let _recorded = core.description_of(&slot).await;
                 drop(core);
                 rt::sleep(QUERY_INTERVAL_MIN).await;
                 slot.is_role_query_running.store(false, Ordering::Release);

@@ -28,7 +28,7 @@ impl Default for Instruments {
             ("holdfast.client.requests", "Requests of callers"),
             ("holdfast.client.attempts", "First attempts, retries and hedges"),
             ("holdfast.client.retries", "Repetitions of an attempt that may have reached a server"),
-            ("holdfast.client.hedges", "Second copies of slow reads"),
+            ("holdfast.client.hedges", "Second copies of late requests"),
             ("holdfast.client.retries_denied", "Requests that failed because the retry budget was used up"),
             ("holdfast.client.replays", "Writes answered with the stored outcome of an earlier attempt"),
         ];

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join};
+use futures::{FutureExt as _, StreamExt};
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_proto::metadata::*;
 use holdfast_proto::v1::DescribeResponse;
@@ -37,6 +37,9 @@ pub(super) enum Link {
 #[derive(Clone, Debug)]
 pub(super) enum Fault {
     Fail(Status),
+    FailAfter(Duration, Status),
+    /// Executes the request at once.
+    RespondAfter(Duration),
     Hang,
     /// Executes the request and breaks the connection.
     LoseResponse,
@@ -54,6 +57,8 @@ pub(super) struct Member {
     pub(super) latency: Duration,
     /// `None`: like etcd, without `Describe`, and ignores keys.
     pub(super) level: Option<u32>,
+    /// When it lost its peers, and the term and the leader that it knew then.
+    cut_off: Option<(rt::Instant, u64, Option<usize>)>,
 }
 
 /// A request of a caller that reached a member.
@@ -133,7 +138,8 @@ pub(super) struct Cluster(Arc<Mutex<State>>);
 
 impl Cluster {
     pub(super) fn new() -> Self {
-        let member = |_| Member { link: Link::Up, latency: ms(4), level: Some(IDEMPOTENCY_FEATURE_LEVEL) };
+        let member =
+            |_| Member { link: Link::Up, latency: ms(4), level: Some(IDEMPOTENCY_FEATURE_LEVEL), cut_off: None };
         Self(Arc::new(Mutex::new(State {
             role: Role::default(),
             is_migrating: false,
@@ -173,6 +179,12 @@ impl Cluster {
 
     pub(super) fn set_link(&self, member: usize, link: Link) {
         self.state().members[member].link = link;
+    }
+
+    /// The member still answers its clients, but nothing that needs a leader.
+    pub(super) fn cut_off(&self, member: usize) {
+        let state = &mut *self.state();
+        state.members[member].cut_off = Some((rt::Instant::now(), state.term, state.leader));
     }
 
     pub(super) fn inject(&self, faults: impl IntoIterator<Item = Fault>) {
@@ -235,6 +247,8 @@ impl Cluster {
         let fault = self.state().record_arrival(&arrival);
         let response = match fault {
             Some(Fault::Fail(status)) => Err(status),
+            Some(Fault::FailAfter(delay, status)) => rt::sleep(delay).map(|()| Err(status)).await,
+            Some(Fault::RespondAfter(delay)) => join(self.respond(&arrival), rt::sleep(delay)).await.0,
             Some(Fault::Hang) => std::future::pending().await,
             Some(Fault::LoseResponse) => {
                 drop(self.respond(&arrival).await);
@@ -248,6 +262,9 @@ impl Cluster {
 
     async fn respond(&self, arrival: &Arrival) -> Result<http::Response<Body>, Status> {
         let is_local = matches!(arrival.method.as_str(), "Status" | "Describe") || arrival.is_serializable();
+        if !is_local && self.state().members[arrival.member].cut_off.is_some() {
+            return std::future::pending().await;
+        }
         while !is_local && self.state().leader.is_none() {
             if self.state().without_leader == WithoutLeader::Reject || arrival.header(REQUIRE_LEADER).is_some() {
                 return Err(Status::unavailable("etcdserver: no leader"));
@@ -280,9 +297,11 @@ impl State {
 
     fn header(&self, member: usize, revision: i64) -> Option<pb::ResponseHeader> {
         let (cluster_id, member_id) = (self.role.cluster_id, member as u64 + 1);
-        let leader = self.leader.filter(|_| self.members[member].level.is_some());
+        let (_, raft_term, leader) =
+            self.members[member].cut_off.unwrap_or((rt::Instant::now(), self.term, self.leader));
+        let leader = leader.filter(|_| self.members[member].level.is_some());
         let leader_id = leader.map_or(0, |leader| leader as u64 + 1);
-        Some(pb::ResponseHeader { cluster_id, member_id, revision, raft_term: self.term, leader_id })
+        Some(pb::ResponseHeader { cluster_id, member_id, revision, raft_term, leader_id })
     }
 
     fn respond(&mut self, arrival: &Arrival) -> Result<http::Response<Body>, Status> {
@@ -311,6 +330,8 @@ impl State {
                 let feature_level = self.members[member].level.ok_or(Status::unimplemented("unknown service"))?;
                 let Role { origin, epoch, rejection, fork_revision, .. } = self.role;
                 let (zone, origin, is_secondary) = (NAMES[member].to_owned(), origin.to_owned(), rejection.is_some());
+                let has_noticed = self.members[member].cut_off.is_some_and(|(since, ..)| since.elapsed() >= ms(400));
+                let is_out_of_touch = has_noticed || self.leader.is_none();
                 grpc(&DescribeResponse {
                     header,
                     zone,
@@ -319,7 +340,7 @@ impl State {
                     origin,
                     epoch,
                     fork_revision,
-                    is_out_of_touch: self.leader.is_none(),
+                    is_out_of_touch,
                 })
             }
             "Range" => grpc(&pb::RangeResponse { header, ..Default::default() }),

@@ -64,7 +64,8 @@ async fn unanswered_stays_one_until_a_write_has_succeeded() {
 async fn canceled_write_gives_up_its_number() {
     let (cluster, client) = established().await;
     cluster.inject([Fault::Hang]);
-    let mut hanging = client.put("k", "hangs").into_future();
+    // P2 is not hedged.
+    let mut hanging = client.with_priority(crate::Priority::P2).put("k", "hangs").into_future();
     assert!(rt::timeout(ms(100), &mut hanging).await.is_err());
     client.put("k", "meanwhile").await.expect("healthy");
     drop(hanging);

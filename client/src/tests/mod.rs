@@ -7,6 +7,7 @@ mod leases;
 mod limits;
 mod reads;
 mod regions;
+mod silence;
 
 use std::future::IntoFuture;
 use std::time::Duration;

@@ -57,7 +57,7 @@ async fn hedges_stop_at_a_tenth_of_the_requests() {
     cluster.state().members.iter_mut().for_each(|member| member.latency = ms(100));
     futures::future::join_all((0..1000).map(|_| client.get("k").into_future())).await;
     let stats = client.stats();
-    assert_eq!(stats.hedges, stats.requests / 10);
+    assert_eq!(stats.hedges, stats.requests / 10 + 10, "and ten tokens of the reserve");
 }
 
 #[test]

@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use holdfast_proto::etcdserverpb::ResponseHeader;
 use holdfast_proto::v1::DescribeResponse;
 
 use super::{Claim, Endpoint, Endpoints, State, Target, random_index};
@@ -27,6 +28,8 @@ enum Role {
 pub(super) struct KnownCluster {
     /// Highest term seen in an answer.
     term: u64,
+    /// The member that leads in that term, if known.
+    leader: Option<u64>,
     /// Empty until a member has described it.
     origin: String,
     /// With the revision of the last forced promotion in front, because that may begin a lower epoch.
@@ -56,6 +59,13 @@ impl KnownCluster {
     }
 }
 
+/// Members of different clusters may have the same ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ClusterMember {
+    pub(super) cluster_id: u64,
+    pub(super) member_id: u64,
+}
+
 /// What changed with an answer's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TermChange {
@@ -73,12 +83,22 @@ impl Endpoint {
         self.health.lock().cluster_id
     }
 
+    /// Records the end of a probe. The first answer ends what [`Endpoints::skip_choice_unless_probed`] did.
     pub(crate) fn record_probe(&self) {
-        self.health.lock().is_probed = true;
+        let mut health = self.health.lock();
+        if !std::mem::replace(&mut health.is_probed, true) && health.claim != Claim::Silent {
+            health.slow_until = None;
+        }
     }
 }
 
 impl State {
+    /// The leader of the cluster in use.
+    pub(super) fn leader(&self, now: rt::Instant) -> Option<ClusterMember> {
+        let cluster_id = self.endpoints[self.any(now)].cluster_id()?;
+        Some(ClusterMember { cluster_id, member_id: self.clusters.get(&cluster_id)?.leader? })
+    }
+
     fn described(&self, cluster_id: Option<u64>) -> Option<&KnownCluster> {
         self.clusters.get(&cluster_id?).filter(|cluster| !cluster.origin.is_empty())
     }
@@ -104,14 +124,33 @@ impl State {
 }
 
 impl Endpoints {
-    pub(crate) fn update_term(&self, cluster_id: u64, term: u64) -> TermChange {
+    /// Records the term and the leader of an answer, unless a later term is known.
+    pub(crate) fn record_leader(&self, header: &ResponseHeader) -> TermChange {
         let mut state = self.state.lock();
-        let known = &mut state.clusters.entry(cluster_id).or_default().term;
-        if term <= *known {
-            return TermChange::Unchanged;
+        let cluster = state.clusters.entry(header.cluster_id).or_default();
+        let leader = Some(header.leader_id).filter(|&leader| leader != 0);
+        if header.raft_term > cluster.term {
+            (cluster.term, cluster.leader) = (header.raft_term, leader);
+            return TermChange::NewTerm;
         }
-        *known = term;
-        TermChange::NewTerm
+        if header.raft_term == cluster.term {
+            cluster.leader = leader.or(cluster.leader);
+        }
+        TermChange::Unchanged
+    }
+
+    pub(crate) fn knows_leader(&self) -> bool {
+        self.state.lock().leader(rt::Instant::now()).is_some()
+    }
+
+    pub(crate) fn forget_leader(&self) {
+        self.state.lock().clusters.values_mut().for_each(|cluster| cluster.leader = None);
+    }
+
+    pub(crate) fn leader_address(&self) -> Option<String> {
+        let state = self.state.lock();
+        let leader = state.leader(rt::Instant::now())?;
+        state.endpoints.iter().find(|slot| slot.member() == Some(leader)).map(|slot| slot.address.clone())
     }
 
     pub(crate) fn term(&self, cluster_id: u64) -> u64 {
@@ -160,30 +199,23 @@ impl Endpoints {
         }
     }
 
-    /// Whether the endpoint of the next request has been probed, and has not turned out to be a secondary's.
-    pub(crate) fn is_choice_confirmed(&self) -> bool {
-        let mut state = self.state.lock();
-        let slot = state.choose(&Target::Any, rt::Instant::now());
-        let is_probed = slot.health.lock().is_probed;
-        is_probed && state.described(slot.cluster_id()).is_none_or(|cluster| cluster.role == Role::Primary)
+    /// Whether an endpoint has answered its probe, and has not turned out to be a secondary's.
+    pub(crate) fn has_confirmed_choice(&self) -> bool {
+        let state = self.state.lock();
+        state.candidates().map(|index| &state.endpoints[index]).any(|slot| {
+            let has_answered = !matches!(slot.claim(), Claim::Unknown | Claim::Silent);
+            has_answered && state.described(slot.cluster_id()).is_none_or(|cluster| cluster.role == Role::Primary)
+        })
     }
 
     /// An endpoint that leaves the probe unanswered must not delay the request a second time.
     pub(crate) fn skip_choice_unless_probed(&self) {
-        let slot = self.state.lock().choose(&Target::Any, rt::Instant::now());
-        if !slot.health.lock().is_probed {
-            slot.mark_slow();
-        }
-    }
-
-    /// Returns when `slot` is excluded.
-    pub(crate) async fn wait_for_exclusion(&self, slot: &Endpoint) {
         loop {
-            let excluded = self.excluded.notified();
-            if slot.is_excluded() {
+            let slot = self.state.lock().choose(&Target::Any, rt::Instant::now());
+            let is_probed = slot.health.lock().is_probed;
+            if is_probed || !slot.mark_slow() {
                 return;
             }
-            excluded.await;
         }
     }
 
@@ -207,8 +239,7 @@ impl Endpoints {
             state.current = choices[random_index(choices.len())];
         }
         if has_changed {
-            state.leader = None;
-            self.excluded.notify_waiters();
+            self.choices_changed.notify_waiters();
             self.recovered.notify_waiters();
         }
     }

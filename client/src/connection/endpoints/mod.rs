@@ -8,17 +8,18 @@
 //! Target::At(a)    only that endpoint: status, hash and snapshot concern one member
 //! ```
 //!
-//! An endpoint is skipped while its circuit breaker is open, or while it is slow. If all are skipped, the one that is
-//! due first is used. If its breaker is open, [`Endpoints::acquire`] lets one request through at a time as an early
-//! probe: the client notices the end of an outage soon, and its callers do not all retry meanwhile.
+//! An endpoint is skipped while it is silent, while its circuit breaker is open, or while it is slow. If all are
+//! skipped, the one that is due first is used, and a silent one last. If its breaker is open, [`Endpoints::acquire`]
+//! lets one request through at a time as an early probe: the client notices the end of an outage soon, and its callers
+//! do not all retry meanwhile.
 //!
-//! The leader is learned from `Status` answers, which also map endpoints to members. Every answer's term is compared
-//! with the highest seen, so an election is noticed without extra requests.
+//! Each answer names its member and the leader. etcd before 3.8 names only the term, and is queried when that changes.
 //!
 //! With the endpoints of a primary and its secondaries, only `Target::At` reaches those that `clusters` excludes.
 
 mod claims;
 mod clusters;
+mod liveness;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,15 +31,20 @@ use tokio::sync::Notify;
 use tonic::Status;
 
 pub(crate) use self::claims::Claim;
-use self::clusters::KnownCluster;
 pub(crate) use self::clusters::TermChange;
+use self::clusters::{ClusterMember, KnownCluster};
+pub(crate) use self::liveness::LATE_MIN;
+use self::liveness::{RoundTrips, counting_frames};
 use crate::connection::breaker::{BreakerState, CircuitBreaker};
 use crate::connection::connect::{Channel, Connector, not_connected, reason, url_of};
+use crate::connection::silence::PingDemand;
 use crate::{Error, rt};
 
-/// Shortest interval between two requests while no endpoint works. The retry budget's reserve refills at this pace.
-const EARLY_PROBE_INTERVAL: Duration = Duration::from_millis(100);
-/// An endpoint counts as slow after this many reads in a row that another endpoint answered first.
+/// The interval between two requests while no endpoint works is short at first, because an election is. It grows to the
+/// pace at which the retry budget's reserve refills.
+const EARLY_PROBE_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const EARLY_PROBE_INTERVAL_MAX: Duration = Duration::from_millis(100);
+/// An endpoint counts as slow after this many requests in a row that another endpoint answered first.
 const LOST_HEDGES_MAX: u32 = 3;
 /// How long to skip an endpoint that accepted a request and does not answer; any answer ends it. Longer than an
 /// election: meanwhile the other endpoints fail with "no leader", and the hanging one must not be preferred to them.
@@ -65,6 +71,11 @@ pub(crate) struct Endpoint {
     is_excluded: AtomicBool,
     /// A query of its cluster's role is running, or has just ended.
     pub(crate) is_role_query_running: AtomicBool,
+    /// It does worse than another endpoint at answering pings.
+    is_silent: AtomicBool,
+    /// Counts the parts of responses.
+    frames: Arc<AtomicU64>,
+    pub(crate) pings: PingDemand,
     health: Mutex<Health>,
 }
 
@@ -89,6 +100,8 @@ struct Health {
     last_failure: String,
     slow_until: Option<rt::Instant>,
     lost_hedges: u32,
+    round_trips: RoundTrips,
+    silent_since: Option<rt::Instant>,
 }
 
 impl EndpointConnection {
@@ -123,6 +136,9 @@ impl Endpoint {
             broken_generation: AtomicU64::new(0),
             is_excluded: AtomicBool::new(false),
             is_role_query_running: AtomicBool::new(false),
+            is_silent: AtomicBool::new(false),
+            frames: Arc::default(),
+            pings: PingDemand::default(),
             health: Mutex::default(),
         })
     }
@@ -147,6 +163,7 @@ impl Endpoint {
             return Err(status.clone());
         }
         let (connecting, address) = (connector.connect(&self.address), self.address.clone());
+        let frames = Arc::clone(&self.frames);
         let attempt = async move {
             let connected = match rt::timeout(connect_timeout, connecting).await {
                 Ok(connected) => {
@@ -154,7 +171,7 @@ impl Endpoint {
                 }
                 Err(_) => Err(not_connected(format_args!("connect timeout: {address}, {connect_timeout:?}"))),
             };
-            link.record_attempt(connected)
+            link.record_attempt(connected.map(|channel| counting_frames(channel, frames)))
         };
         rt::spawn_and_wait(attempt).await.unwrap_or_else(|| Err(not_connected("client stopping")))
     }
@@ -171,7 +188,7 @@ impl Endpoint {
         status.message().clone_into(&mut health.last_failure);
     }
 
-    /// Records that another endpoint answered a read first, although it got the read later.
+    /// Records that another endpoint answered a request first, although it got the request later.
     pub(crate) fn record_lost_hedge(&self) {
         let mut health = self.health.lock();
         health.lost_hedges = health.lost_hedges.saturating_add(1);
@@ -199,8 +216,8 @@ impl Endpoint {
         health.member_id = health.member_id.or(member);
     }
 
-    /// Records a member ID from `Status`. This does not clear the suspicion: a leader that is cut off from its peers,
-    /// or whose disk hangs, answers `Status` too.
+    /// Records a member ID from `Status` or `Describe`. The endpoint stays slow: a leader that is cut off from its
+    /// peers, or whose disk hangs, answers those too.
     pub(crate) fn record_member_id(&self, member: u64) {
         self.health.lock().member_id = Some(member);
     }
@@ -217,8 +234,9 @@ impl Endpoint {
         self.health.lock().breaker.state(rt::Instant::now())
     }
 
-    fn member_id(&self) -> Option<u64> {
-        self.health.lock().member_id
+    fn member(&self) -> Option<ClusterMember> {
+        let health = self.health.lock();
+        Some(ClusterMember { cluster_id: health.cluster_id?, member_id: health.member_id? })
     }
 
     /// Until when the endpoint is skipped, if it is.
@@ -227,9 +245,10 @@ impl Endpoint {
         health.breaker.blocked_until(now).max(health.slow_until).filter(|until| *until > now)
     }
 
-    /// Whether the endpoint is neither excluded, slow, nor suspected by its breaker.
+    /// Whether the endpoint is neither excluded, silent, slow, nor suspected by its breaker.
     fn is_healthy(&self, now: rt::Instant) -> bool {
-        !self.is_excluded() && self.skipped_until(now).is_none() && self.breaker_state() == BreakerState::Closed
+        let is_skipped = self.is_silent() || self.skipped_until(now).is_some();
+        !self.is_excluded() && !is_skipped && self.breaker_state() == BreakerState::Closed
     }
 }
 
@@ -237,8 +256,8 @@ pub(crate) struct Endpoints {
     state: Mutex<State>,
     /// Notified when a circuit breaker closes.
     pub(crate) recovered: Notify,
-    /// Notified when an endpoint is excluded.
-    excluded: Notify,
+    /// Notified when an endpoint is excluded or silent, or ceases to be.
+    choices_changed: Notify,
 }
 
 /// No endpoint works, and it is too soon for another probe.
@@ -251,11 +270,10 @@ struct State {
     endpoints: Vec<Arc<Endpoint>>,
     /// Index of the endpoint in use.
     current: usize,
-    /// Member ID of the leader, if known.
-    leader: Option<u64>,
     /// By ID.
     clusters: BTreeMap<u64, KnownCluster>,
     next_early_probe_at: rt::Instant,
+    early_probe_interval: Duration,
 }
 
 impl State {
@@ -270,26 +288,31 @@ impl State {
         self.ring().filter(|&index| !self.endpoints[index].is_excluded())
     }
 
+    /// The index of the endpoint for `Target::Any`.
+    fn any(&self, now: rt::Instant) -> usize {
+        // `None` is the minimum, and the first of equal endpoints wins.
+        let rank = |slot: &Endpoint| (slot.is_silent(), slot.skipped_until(now));
+        self.candidates().min_by_key(|&index| rank(&self.endpoints[index])).unwrap_or(self.current)
+    }
+
     fn choose(&mut self, target: &Target, now: rt::Instant) -> Arc<Endpoint> {
         let find_usable = |is_wanted: &dyn Fn(&Endpoint) -> bool| {
             let mut slots = self.candidates().map(|index| &self.endpoints[index]);
-            slots.find(|slot| slot.skipped_until(now).is_none() && is_wanted(slot))
+            slots.find(|slot| !slot.is_silent() && slot.skipped_until(now).is_none() && is_wanted(slot))
         };
         let preferred = match target {
             Target::At(address) => {
                 let known = self.endpoints.iter().find(|slot| url_of(&slot.address) == url_of(address));
                 return known.map_or_else(|| Endpoint::new(address.clone()), Arc::clone);
             }
-            Target::Leader => self.leader.and_then(|leader| find_usable(&|slot| slot.member_id() == Some(leader))),
+            Target::Leader => self.leader(now).and_then(|leader| find_usable(&|slot| slot.member() == Some(leader))),
             Target::Zone(zone) => find_usable(&|slot| slot.is_in_zone(zone)),
             Target::Any => None,
         };
         if let Some(slot) = preferred {
             return Arc::clone(slot);
         }
-        // `None` is the minimum, and the first of equal endpoints wins.
-        let chosen = self.candidates().min_by_key(|&index| self.endpoints[index].skipped_until(now));
-        self.current = chosen.unwrap_or(self.current);
+        self.current = self.any(now);
         Arc::clone(&self.endpoints[self.current])
     }
 }
@@ -302,9 +325,14 @@ impl Endpoints {
         }
         let slots: Vec<_> = addresses.into_iter().map(Endpoint::new).collect();
         let current = random_index(slots.len());
-        let next_early_probe_at = rt::Instant::now();
-        let state = State { endpoints: slots, current, leader: None, clusters: BTreeMap::new(), next_early_probe_at };
-        Ok(Self { state: Mutex::new(state), recovered: Notify::new(), excluded: Notify::new() })
+        let state = State {
+            endpoints: slots,
+            current,
+            clusters: BTreeMap::new(),
+            next_early_probe_at: rt::Instant::now(),
+            early_probe_interval: EARLY_PROBE_INTERVAL_MIN,
+        };
+        Ok(Self { state: Mutex::new(state), recovered: Notify::new(), choices_changed: Notify::new() })
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Endpoint>> {
@@ -340,20 +368,21 @@ impl Endpoints {
                 let last_failure = health.last_failure.clone();
                 return Err(AllOpen { next_probe_at: state.next_early_probe_at, last_failure });
             }
-            state.next_early_probe_at = now + EARLY_PROBE_INTERVAL;
+            state.next_early_probe_at = now + state.early_probe_interval;
+            state.early_probe_interval = (state.early_probe_interval * 3 / 2).min(EARLY_PROBE_INTERVAL_MAX);
             health.breaker.begin_early_probe(now);
         }
         drop(health);
         Ok(slot)
     }
 
-    /// The next healthy endpoint after `slot`.
-    pub(crate) fn pick_other(&self, slot: &Arc<Endpoint>) -> Option<Arc<Endpoint>> {
+    /// The next healthy endpoint after `slot` that is not one of `busy`.
+    pub(crate) fn pick_other(&self, slot: &Arc<Endpoint>, busy: &[Arc<Endpoint>]) -> Option<Arc<Endpoint>> {
         let now = rt::Instant::now();
         let state = self.state.lock();
         let index = state.endpoints.iter().position(|other| Arc::ptr_eq(other, slot))?;
         let mut others = state.endpoints[index + 1..].iter().chain(&state.endpoints[..index]);
-        others.find(|other| other.is_healthy(now)).cloned()
+        others.find(|other| other.is_healthy(now) && !busy.iter().any(|it| Arc::ptr_eq(it, other))).cloned()
     }
 
     /// All addresses: those of healthy endpoints first, excluded ones last, and among equals those in `zone`.
@@ -371,23 +400,9 @@ impl Endpoints {
     pub(crate) fn close_breaker(&self, slot: &Endpoint) {
         let was_open = slot.health.lock().breaker.close();
         if was_open {
+            self.state.lock().early_probe_interval = EARLY_PROBE_INTERVAL_MIN;
             self.recovered.notify_waiters();
         }
-    }
-
-    pub(crate) fn knows_leader(&self) -> bool {
-        self.state.lock().leader.is_some()
-    }
-
-    pub(crate) fn set_leader(&self, leader: Option<u64>) {
-        self.state.lock().leader = leader;
-    }
-
-    pub(crate) fn leader_address(&self) -> Option<String> {
-        let state = self.state.lock();
-        let leader = state.leader?;
-        let mut slots = state.endpoints.iter().filter(|slot| !slot.is_excluded());
-        slots.find(|slot| slot.member_id() == Some(leader)).map(|slot| slot.address.clone())
     }
 
     /// Replaces the endpoints by the `addresses` of one cluster. Those that may belong to its primary or its

@@ -1,7 +1,7 @@
 //! Keeps a lease alive across failures of endpoints and leaders.
 //!
 //! One task per lease renews it at a third of the TTL, so two renewals may fail before the lease is at risk. Renewals
-//! are idempotent: after a failure, the next endpoint is tried.
+//! are idempotent: after a failure, or when the endpoint is silent, the next one is tried.
 //!
 //! A lease is certain for its TTL, counted from when the last acknowledged renewal was sent. A client that is cut off
 //! knows that moment without the cluster, and reports the loss just before it. A reported loss is final, and ends the
@@ -21,6 +21,7 @@ use tonic::{Code, Status, Streaming};
 use crate::client_core::ClientCore;
 use crate::connection::conflict::is_conflict;
 use crate::connection::endpoints::{Connection, Endpoint, Target};
+use crate::connection::silence::{self, Wait};
 use crate::retry::{self, Backoff, FailureKind, RequestKind};
 use crate::{Error, Priority, rt};
 
@@ -272,7 +273,7 @@ impl KeepAliveTask {
                 }
                 Err(status) => {
                     tracing::debug!(lease = self.id, %status, "lease keepalive failed, retrying");
-                    pause = self.backoff.step().max(retry::retry_after(&status));
+                    pause = retry_delay(&mut self.backoff, &status);
                 }
             }
         }
@@ -315,7 +316,7 @@ pub(super) async fn renew_once(core: &Arc<ClientCore>, id: i64, deadline: rt::In
             Ok(_) => return Err(Error::LeaseGone { id }),
             Err(status) => status,
         };
-        let pause = backoff.step().max(retry::retry_after(&status));
+        let pause = retry_delay(&mut backoff, &status);
         let is_final = retry::classify(&status) == FailureKind::Rejected || is_conflict(&status);
         if is_final || rt::Instant::now() + pause >= deadline {
             return Err(retry::into_error(RequestKind::Read, &status));
@@ -340,7 +341,7 @@ async fn renew(
     timeout: Duration,
 ) -> Result<LeaseKeepAliveResponse, Status> {
     let deadline = rt::Instant::now() + timeout;
-    let mut current = match session.take().filter(|current| !current.slot.is_excluded()) {
+    let mut current = match session.take().filter(|current| !core.endpoints.should_leave(&current.slot)) {
         Some(current) => {
             // The channel holds one request: a request still queued there means that the stream is stuck.
             current.requests.try_send(LeaseKeepAliveRequest { id }).map_err(|_| no_response_error(&current.slot))?;
@@ -349,7 +350,8 @@ async fn renew(
         None => open(core, id, deadline).await?,
     };
     let left = deadline.saturating_duration_since(rt::Instant::now());
-    let received = match rt::timeout(left, current.answers.message()).await {
+    let answer = core.unless_left(&current.slot, Wait::Answer, current.answers.message());
+    let received = match rt::timeout(left, answer).await {
         Ok(Ok(Some(answer))) => Ok(answer),
         Ok(Ok(None)) => Err(Status::unavailable(format!("stream closed: {}", current.slot.address))),
         Ok(Err(status)) => Err(status),
@@ -375,7 +377,7 @@ async fn open(core: &Arc<ClientCore>, id: i64, deadline: rt::Instant) -> Result<
     let left = deadline.saturating_duration_since(rt::Instant::now());
     let mut request = tonic::Request::new(ReceiverStream::new(receiver));
     Priority::P0.insert_into(request.metadata_mut());
-    let opened = match rt::timeout(left, stub.lease_keep_alive(request)).await {
+    let opened = match rt::timeout(left, core.unless_left(&slot, Wait::Answer, stub.lease_keep_alive(request))).await {
         Ok(opened) => opened,
         Err(_) => Err(no_response_error(&slot)),
     };
@@ -392,6 +394,10 @@ fn on_failure(core: &Arc<ClientCore>, slot: &Endpoint, connection: &Connection, 
     }
     core.record_failure(slot, connection, &status);
     core.check_for_switch(slot, status)
+}
+
+fn retry_delay(backoff: &mut Backoff, failure: &Status) -> Duration {
+    if silence::is_left(failure) { Duration::ZERO } else { backoff.step().max(retry::retry_after(failure)) }
 }
 
 fn no_response_error(slot: &Endpoint) -> Status {

@@ -7,18 +7,18 @@
 //!
 //! A watch resumes at the first revision it has not delivered. That is exact, because revisions are delivered whole:
 //! fragments of a revision are buffered until the last one arrives. There is no background task: an unread watch only
-//! falls behind on the server.
+//! falls behind on the server. While it is read, it leaves an endpoint that is silent.
 
 mod position;
 
 use std::collections::VecDeque;
 use std::future::IntoFuture;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::future::{BoxFuture, Either, select};
+use futures::future::BoxFuture;
 use futures::stream::{BoxStream, Stream, StreamExt};
 use holdfast_proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_proto::etcdserverpb::watch_create_request::FilterType;
@@ -35,17 +35,22 @@ use tonic::{Code, Status, Streaming};
 
 use crate::client_core::ClientCore;
 use crate::connection::conflict::is_conflict;
-use crate::connection::endpoints::{Connection, Endpoint, Target};
+use crate::connection::endpoints::{Claim, Connection, Endpoint, Target};
+use crate::connection::silence::{self, Wait};
 use crate::keys::kv::bytes;
 use crate::keys::range::range_setters;
 use crate::retry::{self, Backoff, FailureKind, RequestKind};
 use crate::{Client, Error, Priority, rt};
-use position::{Step, WatchPosition};
+use position::{BROADCAST_WATCH_ID, Step, WatchPosition};
 
 /// Longest backoff between two attempts to resume.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Queue length for outgoing requests of one watch: its creation and progress requests.
 const REQUESTS_MAX: usize = 16;
+/// A watch without events requests its progress this often. Otherwise its position would be compacted in the end, and
+/// it could not move to another endpoint.
+const POSITION_AGE_MAX: Duration = Duration::from_secs(30);
+
 /// An item of a watch.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Update {
@@ -112,7 +117,7 @@ impl IntoFuture for WatchBuilder {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let progress_requests = Arc::new(Mutex::new(None));
+            let progress_requests = Arc::default();
             let mut driver = Driver::new(&self.client, self.request, Arc::clone(&progress_requests));
             driver.begin(self.client.request_deadline()).await?;
             let next_revision = driver.position.next_revision().unwrap_or_default();
@@ -130,12 +135,36 @@ impl IntoFuture for WatchBuilder {
 #[must_use = "a watch is a stream: read it"]
 pub struct Watch {
     updates: BoxStream<'static, Result<Update, Error>>,
-    progress_requests: ProgressRequests,
+    progress_requests: Arc<Mutex<ProgressRequests>>,
     start_revision: i64,
 }
 
-/// Sender for progress requests to the present session, if there is one.
-type ProgressRequests = Arc<Mutex<Option<mpsc::Sender<WatchRequest>>>>;
+/// The progress requests of the present session.
+#[derive(Default)]
+struct ProgressRequests {
+    sender: Option<mpsc::Sender<WatchRequest>>,
+    /// The caller waits for an answer.
+    is_wanted: bool,
+    /// The watch itself does. The caller did not request that answer, and does not get it.
+    is_refreshing: bool,
+}
+
+impl ProgressRequests {
+    fn send(&self) {
+        let request = WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
+        if let Some(sender) = &self.sender {
+            // A full queue already contains progress requests.
+            let _ = sender.try_send(request);
+        }
+    }
+
+    /// Records an answer. Returns whether the caller gets it.
+    fn record_answer(&mut self) -> bool {
+        let is_wanted = std::mem::take(&mut self.is_wanted);
+        let is_refreshing = std::mem::take(&mut self.is_refreshing);
+        is_wanted || !is_refreshing
+    }
+}
 
 impl std::fmt::Debug for Watch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -153,11 +182,9 @@ impl Watch {
     /// Requests a progress report, which arrives as [`Update::Progress`] among the updates. A request made while the
     /// connection is down is lost: repeat it.
     pub fn request_progress(&self) {
-        let request = WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
-        if let Some(progress_requests) = self.progress_requests.lock().as_ref() {
-            // A full queue already contains progress requests.
-            let _ = progress_requests.try_send(request);
-        }
+        let mut requests = self.progress_requests.lock();
+        requests.is_wanted = true;
+        requests.send();
     }
 }
 
@@ -185,13 +212,45 @@ struct Session {
     created: bool,
 }
 
+impl Session {
+    /// Whether the answer to a progress request follows all earlier events. Some versions of etcd send it ahead.
+    fn has_ordered_progress(&self) -> bool {
+        matches!(self.slot.claim(), Claim::Primary { .. })
+    }
+
+    /// The next response. Fails if the client leaves the endpoint.
+    async fn receive(
+        &mut self,
+        core: &Arc<ClientCore>,
+        progress_requests: &Mutex<ProgressRequests>,
+    ) -> Result<Option<WatchResponse>, Status> {
+        // Creating a watch needs no quorum: a server that is slow at it is unhealthy.
+        if !self.created {
+            let answer = core.unless_left(&self.slot, Wait::Answer, self.responses.message());
+            let answer = rt::timeout(core.options.read_attempt_timeout, answer).await;
+            return answer.unwrap_or_else(|_| Err(Status::new(Code::DeadlineExceeded, "watch creation timeout")));
+        }
+        loop {
+            let event = core.unless_left(&self.slot, Wait::Event, self.responses.message());
+            if let Ok(received) = rt::timeout(POSITION_AGE_MAX, event).await {
+                return received;
+            }
+            if self.has_ordered_progress() {
+                let mut requests = progress_requests.lock();
+                requests.is_refreshing = true;
+                requests.send();
+            }
+        }
+    }
+}
+
 struct Driver {
     core: Arc<ClientCore>,
     priority: Option<Priority>,
     request: WatchCreateRequest,
     position: WatchPosition,
     session: Option<Session>,
-    progress_requests: ProgressRequests,
+    progress_requests: Arc<Mutex<ProgressRequests>>,
     ready: VecDeque<Update>,
     /// A new token was requested since the watch was last created.
     has_new_token: bool,
@@ -202,7 +261,7 @@ struct Driver {
 }
 
 impl Driver {
-    fn new(client: &Client, request: WatchCreateRequest, progress_requests: ProgressRequests) -> Self {
+    fn new(client: &Client, request: WatchCreateRequest, progress_requests: Arc<Mutex<ProgressRequests>>) -> Self {
         let position = WatchPosition::new(request.start_revision);
         Self {
             core: Arc::clone(&client.core),
@@ -277,35 +336,26 @@ impl Driver {
                 Err(status) => Err(self.handle_failure(self.core.check_for_switch(&slot, status)).await),
             };
         };
-        // Creating a watch needs no quorum: a server that is slow at it is unhealthy.
-        let received = if session.created {
-            let excluded = pin!(self.core.endpoints.wait_for_exclusion(&session.slot));
-            match select(excluded, pin!(session.responses.message())).await {
-                // Counts as a failure of the endpoint, but keeps its connection.
-                Either::Left(_) => Err(retry::not_sent(Code::Unavailable, "another cluster is the primary")),
-                Either::Right((received, _)) => received,
-            }
-        } else {
-            let timeout = self.core.options.read_attempt_timeout;
-            match rt::timeout(timeout, session.responses.message()).await {
-                Ok(received) => received,
-                Err(_) => Err(Status::new(Code::DeadlineExceeded, "watch creation timeout")),
-            }
-        };
-        let response = match received {
+        let mut response = match session.receive(&self.core, &self.progress_requests).await {
             Ok(Some(response)) => response,
             Ok(None) => return Err(self.handle_failure(Status::unavailable("stream closed by server")).await),
             Err(status) => return Err(self.handle_failure(status).await),
         };
         self.core.update_topology(&session.slot, response.header.as_ref());
+        let is_progress_answer = response.watch_id == BROADCAST_WATCH_ID && !response.created && !response.canceled;
+        let is_delivered = !is_progress_answer || self.progress_requests.lock().record_answer();
+        if is_progress_answer && session.has_ordered_progress() {
+            // As for this watch alone, which moves the position.
+            response.watch_id = 0;
+        }
         match self.position.handle_response(response) {
             Step::Created => {
                 session.created = true;
                 self.has_new_token = false;
                 self.backoff.reset();
             }
-            Step::Deliver(update) => self.ready.push_back(update),
-            Step::Wait => {}
+            Step::Deliver(update) if is_delivered => self.ready.push_back(update),
+            Step::Deliver(_) | Step::Wait => {}
             Step::Reopen(reason) => return Err(self.handle_failure(Status::unavailable(reason)).await),
             Step::End(Error::WatchCanceled { reason }) if !self.has_new_token && self.core.is_token_error(&reason) => {
                 self.has_new_token = true;
@@ -343,13 +393,13 @@ impl Driver {
         }
         let mut stub = WatchClient::new(connection.channel.clone())
             .max_decoding_message_size(self.core.options.response_bytes_max);
-        let opened = match rt::timeout(timeout, stub.watch(request)).await {
+        let opened = match rt::timeout(timeout, self.core.unless_left(&slot, Wait::Answer, stub.watch(request))).await {
             Ok(opened) => opened,
             Err(_) => Err(Status::new(Code::DeadlineExceeded, format!("stream open timeout: {}", slot.address))),
         };
         match opened {
             Ok(response) => {
-                *self.progress_requests.lock() = Some(sender);
+                self.progress_requests.lock().sender = Some(sender);
                 Ok(Session { slot, connection, responses: response.into_inner(), created: false })
             }
             Err(status) => {
@@ -367,7 +417,7 @@ impl Driver {
         }
         if retry::classify(&status) == FailureKind::Rejected {
             self.end = Some(retry::into_error(RequestKind::Read, &status));
-        } else {
+        } else if !silence::is_left(&status) {
             rt::sleep(self.backoff.step().max(retry::retry_after(&status))).await;
         }
         status
@@ -375,7 +425,7 @@ impl Driver {
 
     fn drop_session(&mut self) -> Option<Session> {
         self.position.discard_incomplete();
-        *self.progress_requests.lock() = None;
+        *self.progress_requests.lock() = ProgressRequests::default();
         self.session.take()
     }
 }

@@ -8,7 +8,7 @@ use super::Update;
 use crate::Error;
 
 /// The watch ID of progress responses that cover all watches of a stream.
-const BROADCAST_WATCH_ID: i64 = -1;
+pub(super) const BROADCAST_WATCH_ID: i64 = -1;
 
 /// How the watch reacts to a response.
 #[derive(Debug)]

@@ -280,7 +280,7 @@ async fn watch_output_matches_etcdctl() {
             }
             child.kill().expect("killed");
             child.wait().expect("reaped");
-            text
+            without_own_leader_id(&text)
         };
         assert_eq!(watched(&ours), watched(&theirs), "-w {format}");
     }
