@@ -1,5 +1,6 @@
 //! Scenarios of the Rust client against simulated members.
 
+mod failover;
 mod holders;
 mod paused;
 mod policy;
