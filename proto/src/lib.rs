@@ -24,6 +24,8 @@
 // Doc comments of generated code come from the `.proto` files, which are not Markdown.
 #![allow(rustdoc::all, clippy::all)]
 
+#[doc(hidden)]
+pub mod grpc_timeout;
 mod member_role;
 pub mod metadata;
 mod migration;

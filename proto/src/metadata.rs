@@ -1,8 +1,11 @@
-//! Names of the gRPC metadata that Holdfast adds to etcd's API. etcd ignores all of them but the first. See
+//! Names of the gRPC metadata that Holdfast adds to etcd's API. etcd ignores all of them but the first two. See
 //! docs/operate/overload.md.
 
 /// Request: with the value `true`, a member without a leader rejects the call at once, and ends its stream.
 pub const REQUIRE_LEADER: &str = "hasleader";
+
+/// Request: the fields that carry a token: gRPC's, then HTTP's.
+pub const TOKEN_FIELDS: [&str; 2] = ["token", "authorization"];
 
 /// Request: a write with this key is executed at most once, and a repetition gets the first outcome. Free text of up to
 /// [`IDEMPOTENCY_KEY_BYTES_MAX`], or `<session>/<number>` together with [`IDEMPOTENCY_UNANSWERED`].
@@ -22,6 +25,9 @@ pub const REPLAYED_HEADER: &str = "header";
 pub const PRIORITY: &str = "holdfast-priority";
 /// Request: a linearizable read may miss the writes of this many milliseconds before it, and then needs no leader.
 pub const MAX_STALENESS_MS: &str = "holdfast-max-staleness-ms";
+
+/// Response of `Lock`: the fencing token, which is the create revision of the key.
+pub const FENCING_TOKEN: &str = "holdfast-fencing-token";
 
 /// Error: the [name](crate::reason::Reason::name) of its reason, if it has one.
 pub const REASON: &str = "holdfast-reason";

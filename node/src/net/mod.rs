@@ -15,7 +15,6 @@
 
 #[cfg(not(madsim))]
 mod dial;
-mod grpc_timeout;
 mod handler;
 #[cfg(not(madsim))]
 mod http2;
@@ -40,7 +39,6 @@ use holdfast_base::types::MemberId;
 use tonic::Status;
 use tonic::body::Body;
 
-pub use self::grpc_timeout::{TIMEOUT_HEADER, deadline_exceeded, parse_timeout, timeout_of};
 pub use self::handler::{Handler, is_grpc};
 pub use self::peer_proofs::{PeerProofs, PresentedProof, ProofDigest};
 #[cfg(madsim)]
@@ -58,6 +56,7 @@ pub use self::{
     server::listener::{BoundListener, bind, bind_unix},
     server::serve,
 };
+pub use holdfast_proto::grpc_timeout::{TIMEOUT_HEADER, deadline_exceeded, parse_timeout, timeout_of};
 
 /// The transport of a gRPC client.
 pub type Channel = tower::util::BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Status>;

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use holdfast_base::rt;
 use holdfast_base::types::Priority;
 use holdfast_proto::log::auth_change::Change;
+use holdfast_proto::metadata::TOKEN_FIELDS;
 use holdfast_store::auth::{
     self, AuthState, Caller, JwtIdentity, RequiredAccess, SIMPLE_SECRET_BYTES, SimpleToken, TokenId, TokenKey,
     TokenKeys, TokenProvider, UserIdentity,
@@ -32,8 +33,6 @@ use crate::member::{Deadline, Member, RequestError};
 use crate::net;
 use crate::requests::{Admission, Reads, Writes};
 
-/// Metadata keys that carry a token: gRPC's, then HTTP's.
-pub const TOKEN_FIELDS: [&str; 2] = ["token", "authorization"];
 /// Simple tokens whose last use is tracked. Others expire a fixed time after issue.
 const USED_TOKENS_MAX: usize = 65_536;
 /// Expired tokens that one request removes.

@@ -24,7 +24,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_proto::metadata::REQUIRE_LEADER;
+use holdfast_proto::metadata::{REQUIRE_LEADER, TOKEN_FIELDS};
 use holdfast_proto::peer::ProxiedCall;
 use http::{Extensions, HeaderMap, Request, Response};
 use http_body_util::BodyExt as _;
@@ -46,7 +46,7 @@ use holdfast_base::types::{MemberId, Revision};
 
 use self::methods::MethodKind;
 use super::call::ApiContext;
-use super::call::authenticator::{Credentials, TOKEN_FIELDS};
+use super::call::authenticator::Credentials;
 use super::call::shutdown::TerminationSignal;
 use super::{ApiOptions, grpc_status};
 use crate::member::Deadline;

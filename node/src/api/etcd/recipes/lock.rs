@@ -6,6 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use holdfast_base::metrics::RpcKind::Unary;
+use holdfast_proto::metadata::FENCING_TOKEN;
 use holdfast_proto::v3lockpb::lock_server::Lock;
 use holdfast_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::metadata::MetadataValue;
@@ -15,7 +16,6 @@ use super::{AcquireRequest, LockRecipe, deadline_of};
 use crate::api::call::{ApiContext, RequiredRole, RpcMethod};
 
 const SERVICE: &str = "v3lockpb.Lock";
-const TOKEN: &str = "holdfast-fencing-token";
 
 pub struct LockService {
     context: ApiContext,
@@ -47,7 +47,7 @@ impl Lock for LockService {
         };
         let mut response = self.lock.unary_about(Some(request.get_ref().name.clone()), request, work).await?;
         if let Some(token) = token.get() {
-            response.metadata_mut().insert(TOKEN, MetadataValue::from(token.0));
+            response.metadata_mut().insert(FENCING_TOKEN, MetadataValue::from(token.0));
         }
         Ok(response)
     }
