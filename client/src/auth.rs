@@ -23,7 +23,7 @@ use crate::{Client, Error, Reason, rt};
 const TOKEN_METADATA_KEY: &str = "token";
 
 /// Reasons that call for a new token. A request rejected for one was not executed.
-const TOKEN_REASONS: [Reason; 3] = [Reason::InvalidAuthToken, Reason::OldAuthRevision, Reason::UserEmpty];
+pub(crate) const TOKEN_REASONS: [Reason; 3] = [Reason::InvalidAuthToken, Reason::OldAuthRevision, Reason::UserEmpty];
 
 /// A user's name and password.
 #[derive(Clone, PartialEq, Eq)]

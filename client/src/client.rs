@@ -3,14 +3,16 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::call::idempotency::CallerKey;
+use tonic::metadata::MetadataMap;
+
+use crate::call::idempotency::{CallerKey, KeySource};
 use crate::client_core::ClientCore;
 use crate::connection::connect::{Connector, TcpConnector};
 use crate::connection::endpoints::Endpoints;
 use crate::{Error, Options, Priority, rt};
 
 /// Longer timeouts are cut to this, so that clocks and `grpc-timeout` can represent them.
-const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// A client of one cluster, or of a primary and its secondaries. Clones share connections and the known state.
 #[derive(Clone)]
@@ -22,12 +24,27 @@ pub struct Client {
 }
 
 /// What the `with_` methods set for the requests of one handle.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct RequestSettings {
     pub(crate) priority: Option<Priority>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) deadline: Option<rt::Instant>,
     pub(crate) key: Option<CallerKey>,
+    /// Of a relayed call: the metadata of its caller, and the automatic keys of that caller's user.
+    pub(crate) metadata: Option<Arc<MetadataMap>>,
+    pub(crate) keys: Option<Arc<KeySource>>,
+}
+
+impl RequestSettings {
+    /// Adds what every request of the handle carries.
+    pub(crate) fn insert_into(&self, metadata: &mut MetadataMap) {
+        if let Some(relayed) = self.metadata.as_deref() {
+            metadata.as_mut().extend(relayed.clone().into_headers());
+        }
+        if let Some(priority) = self.priority {
+            priority.insert_into(metadata);
+        }
+    }
 }
 
 impl std::fmt::Debug for Client {
@@ -109,6 +126,11 @@ impl Client {
     /// A handle for work that outlives one request: without the caller's deadline and idempotency key.
     pub(crate) fn long_lived(&self) -> Self {
         self.with_settings(RequestSettings { deadline: None, key: None, ..self.settings.clone() })
+    }
+
+    /// Makes the automatic keys of this handle.
+    pub(crate) fn key_source(&self) -> &KeySource {
+        self.settings.keys.as_deref().unwrap_or(&self.core.keys)
     }
 
     /// The deadline of a request that begins now.

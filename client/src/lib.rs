@@ -251,6 +251,8 @@ mod error;
 mod keys;
 mod options;
 pub mod outbox;
+#[doc(hidden)]
+pub mod relay;
 mod rt;
 mod stats;
 mod telemetry;

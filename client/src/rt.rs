@@ -5,11 +5,13 @@
 use std::future::Future;
 
 #[cfg(madsim)]
-pub(crate) use madsim::time::{Instant, sleep, sleep_until, timeout};
+pub use madsim::time::{Instant, sleep, sleep_until, timeout};
 #[cfg(madsim)]
 use madsim::{rand::random, task};
 #[cfg(not(madsim))]
-pub(crate) use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+pub(crate) use tokio::time::timeout_at;
+#[cfg(not(madsim))]
+pub use tokio::time::{Instant, sleep, sleep_until, timeout};
 #[cfg(not(madsim))]
 use {rand::random, tokio::task};
 
@@ -22,13 +24,13 @@ pub(crate) async fn timeout_at<F: Future>(
 }
 
 /// The time left until `deadline`; zero if it has passed.
-pub(crate) fn time_until(deadline: Instant) -> std::time::Duration {
+pub fn time_until(deadline: Instant) -> std::time::Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
 /// A background task that is aborted when its handle is dropped.
 #[derive(Debug)]
-pub(crate) struct Task(task::JoinHandle<()>);
+pub struct Task(task::JoinHandle<()>);
 
 impl Drop for Task {
     fn drop(&mut self) {
@@ -38,12 +40,12 @@ impl Drop for Task {
 
 /// Runs `future` until it ends or the handle is dropped.
 #[must_use]
-pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) -> Task {
+pub fn spawn(future: impl Future<Output = ()> + Send + 'static) -> Task {
     Task(task::spawn(future))
 }
 
 /// Runs `future` to completion; it must have its own time limit.
-pub(crate) fn spawn_detached(future: impl Future<Output = ()> + Send + 'static) {
+pub fn spawn_detached(future: impl Future<Output = ()> + Send + 'static) {
     drop(task::spawn(future));
 }
 

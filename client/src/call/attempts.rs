@@ -275,9 +275,9 @@ where
                     Box::pin(self.core.unless_left(slot, Wait::Answer, query)).await?
                 }
             };
-            self.key = is_accepted.then(|| self.core.keys.next_key());
+            self.key = is_accepted.then(|| self.client.key_source().next_key());
         }
-        if self.key.as_ref().is_some_and(|key| self.doubt.is_some() || !key.is_automatic()) {
+        if self.key.as_ref().is_some_and(|key| self.doubt.is_some() || key.may_be_repetition()) {
             let query = self.core.require_holdfast(slot, &connection, self.attempt_wait());
             Box::pin(self.core.unless_left(slot, Wait::Answer, query)).await?;
         }
@@ -336,7 +336,7 @@ where
         }
         self.is_key_unsupported |= rejection != KeyRejection::OutcomeForgotten;
         if rejection != KeyRejection::RecordsFull {
-            self.core.keys.end_session(&key);
+            self.client.key_source().end_session(&key);
         }
         key.is_automatic() && self.doubt.is_none()
     }

@@ -143,9 +143,7 @@ where
         let mut message = tonic::Request::new(self.request.clone());
         message.set_timeout(timeout);
         let metadata = message.metadata_mut();
-        if let Some(priority) = self.client.settings.priority {
-            priority.insert_into(metadata);
-        }
+        self.client.settings.insert_into(metadata);
         if let Some(key) = &self.key {
             key.insert_into(metadata);
         }

@@ -79,6 +79,8 @@ pub enum Idempotency {
 pub(crate) struct CallerKey {
     text: Arc<str>,
     ttl: Duration,
+    /// The key is in the metadata of a relayed call, and `text` is empty.
+    is_relayed: bool,
 }
 
 impl Client {
@@ -95,18 +97,25 @@ impl Client {
     ///   [support keys](Self::supports_idempotency_keys).
     #[must_use]
     pub fn with_idempotency_key(&self, key: impl Into<String>, ttl: Duration) -> Self {
-        let key = Some(CallerKey { text: key.into().into(), ttl });
+        let key = Some(CallerKey { text: key.into().into(), ttl, is_relayed: false });
         self.with_settings(RequestSettings { key, ..self.settings.clone() })
     }
 }
 
 impl CallerKey {
+    pub(crate) fn relayed(ttl_s: u32) -> Self {
+        Self { text: Arc::default(), ttl: Duration::from_secs(ttl_s.into()), is_relayed: true }
+    }
+
     pub(crate) fn text(&self) -> &str {
         &self.text
     }
 
     pub(crate) fn to_key(&self) -> Result<WriteKey, Error> {
-        let Self { text, ttl } = self;
+        let Self { text, ttl, is_relayed } = self;
+        if *is_relayed {
+            return Ok(WriteKey::new(text, repeat_time_within(*ttl), Origin::Relayed));
+        }
         let is_visible = text.bytes().all(|byte| byte.is_ascii_graphic());
         if !is_visible || !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&text.len()) {
             return Err(Error::InvalidArgument(format!(
@@ -117,10 +126,13 @@ impl CallerKey {
             return Err(Error::InvalidArgument(format!("invalid idempotency TTL: {ttl:?}; use 1 s to 24 h")));
         }
         let ttl_s = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
-        // The last third is a margin for attempts in flight, and for clocks that differ.
-        let repeat_time = (Duration::from_secs(ttl_s) * 2 / 3).min(REPEAT_TIME_MAX);
-        Ok(WriteKey::new(text, repeat_time, Origin::Caller { ttl_s }))
+        Ok(WriteKey::new(text, repeat_time_within(Duration::from_secs(ttl_s)), Origin::Caller { ttl_s }))
     }
+}
+
+/// The last third of a key's life is a margin for attempts in flight, and for clocks that differ.
+fn repeat_time_within(ttl: Duration) -> Duration {
+    (ttl * 2 / 3).min(REPEAT_TIME_MAX)
 }
 
 /// Makes the automatic keys of a client.
@@ -186,6 +198,7 @@ pub(crate) struct WriteKey {
 
 enum Origin {
     Caller { ttl_s: u64 },
+    Relayed,
     Session { session: Arc<Mutex<KeySession>>, number: u64 },
 }
 
@@ -199,6 +212,12 @@ impl WriteKey {
         matches!(self.origin, Origin::Session { .. })
     }
 
+    /// Whether an earlier call of this client's user may have had the key. The sender of a relayed call checks itself
+    /// that the server knows keys.
+    pub(crate) fn may_be_repetition(&self) -> bool {
+        matches!(self.origin, Origin::Caller { .. })
+    }
+
     /// How much longer the server certainly knows the outcome of an earlier attempt.
     pub(crate) fn repeat_time_left(&self) -> Duration {
         let age = self.created_at.elapsed().max(self.created_at_wall.elapsed().unwrap_or_default());
@@ -206,8 +225,8 @@ impl WriteKey {
     }
 
     pub(crate) fn insert_into(&self, metadata: &mut MetadataMap) {
-        metadata.insert(IDEMPOTENCY_KEY, self.text.clone());
         match &self.origin {
+            Origin::Relayed => return,
             Origin::Caller { ttl_s } => {
                 // Waiting for a leader would end with an unknown outcome, which the caller can resolve only for a time.
                 metadata.insert(REQUIRE_LEADER, AsciiMetadataValue::from_static("true"));
@@ -219,6 +238,7 @@ impl WriteKey {
                 metadata.insert(IDEMPOTENCY_UNANSWERED, lowest.into())
             }
         };
+        metadata.insert(IDEMPOTENCY_KEY, self.text.clone());
     }
 
     pub(crate) fn record_success(&self) {

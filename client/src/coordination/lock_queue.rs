@@ -13,25 +13,21 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::{FutureExt as _, StreamExt};
+use futures::FutureExt as _;
 use holdfast_proto::etcdserverpb::response_op::Response;
-use holdfast_proto::etcdserverpb::{RangeResponse, ResponseHeader, TxnResponse};
+use holdfast_proto::etcdserverpb::{ResponseHeader, TxnResponse};
 use holdfast_proto::mvccpb::KeyValue;
-use holdfast_proto::reason::Cause;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
+use crate::coordination::queue_place::QueuePlace;
 use crate::coordination::retry_queue::{RetryQueue, Schedule};
 use crate::rt::Instant;
-use crate::{
-    Client, Compare, Delete, Error, ExecutionStatus, Get, Order, Priority, Put, Session, SortBy, Txn, Update, rt,
-};
+use crate::{Client, Compare, Delete, Error, ExecutionStatus, Get, Order, Priority, Put, Session, SortBy, Txn, rt};
 
 /// Interval between two attempts while no server answers, and between checks for due removals. Each attempt has the
 /// timeout of a request.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How many keys ahead of it a waiter checks for ordinary ones.
-const CHECKED_KEYS_MAX: i64 = 1000;
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether only the key is deleted at the end, or the session too, because it was made for this key alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -283,69 +279,26 @@ impl QueuedKey {
 
     async fn wait(&self) -> Result<ResponseHeader, Error> {
         loop {
-            let RangeResponse { header, kvs, .. } = match self.read_queue().await {
-                Ok(seen) => seen,
-                // The session's keep-alive detects whether the lease is lost.
-                Err(Error::Unavailable { .. }) => {
-                    rt::sleep(RETRY_INTERVAL).await;
-                    continue;
-                }
-                Err(error) => return Err(error),
-            };
-            let header = header.unwrap_or_default();
-            if !self.is_in(&kvs) {
-                return Err(Error::LockLost { key: self.key.escape_ascii().to_string() });
+            let header = self.place().wait_until_first().await?;
+            if self.session.keep_alive().is_fresh() {
+                return Ok(header);
             }
-            let ahead: Vec<_> = kvs.into_iter().filter(|kv| kv.create_revision < self.created).collect();
-            ahead.iter().rev().try_for_each(require_queue_key)?;
-            match ahead.into_iter().next() {
-                Some(predecessor) => self.wait_until_deleted(predecessor, header.revision + 1).await?,
-                None if self.session.keep_alive().is_fresh() => return Ok(header),
-                None => self.session.keep_alive().wait_until_fresh().await,
-            }
+            self.session.keep_alive().wait_until_fresh().await;
         }
     }
 
+    fn place(&self) -> QueuePlace<'_> {
+        QueuePlace { client: self.session.client(), queue: &self.queue, key: &self.key, created: self.created }
+    }
+
     async fn exists(&self) -> Result<bool, Error> {
-        let answer = retry_within_session(&self.session, || self.read_queue()).await?;
-        Ok(self.is_in(&answer.kvs))
+        let place = self.place();
+        let answer = retry_within_session(&self.session, || place.read_queue()).await?;
+        Ok(place.is_in(&answer.kvs))
     }
 
     fn is_abandoned(&self) -> bool {
         self.session.keys().orphans.lock().abandoned.contains(&(self.key.clone(), self.created))
-    }
-
-    fn is_in(&self, kvs: &[KeyValue]) -> bool {
-        kvs.iter().any(|kv| kv.key == self.key && kv.create_revision == self.created)
-    }
-
-    /// This key and those ahead of it, the newest first, with their leases.
-    async fn read_queue(&self) -> Result<RangeResponse, Error> {
-        let queue = self.session.client().get(self.queue.clone()).prefix().max_create_revision(self.created);
-        let queue = queue.sort(SortBy::CreateRevision, Order::Descending).limit(CHECKED_KEYS_MAX);
-        let answer = queue.clone().keys_only().await?;
-        // etcd 3.7 omits the leases with the values.
-        let lacks_leases = answer.kvs.len() > 1 && answer.kvs.iter().all(|kv| kv.lease == 0);
-        if lacks_leases { queue.await } else { Ok(answer) }
-    }
-
-    /// Waits until the key is deleted, or until the queue must be read again for another reason.
-    async fn wait_until_deleted(&self, ahead: KeyValue, from: i64) -> Result<(), Error> {
-        let watch = self.session.client().watch(ahead.key).start_revision(from).without_puts().await;
-        let mut updates = match watch {
-            Ok(updates) => updates,
-            Err(Error::Unavailable { .. } | Error::Compacted { .. }) => return Ok(()),
-            Err(error) => return unless_history_is_off(error),
-        };
-        loop {
-            match updates.next().await {
-                Some(Ok(Update::Progress { .. })) => {}
-                Some(Ok(Update::Events { .. }) | Err(Error::Compacted { .. } | Error::Unavailable { .. })) | None => {
-                    return Ok(());
-                }
-                Some(Err(error)) => return unless_history_is_off(error),
-            }
-        }
     }
 
     /// Deletes the key, unless the session has another handle to it. Continues if the caller stops waiting.
@@ -367,14 +320,6 @@ impl QueuedKey {
             created: *created,
             session_owner: *session_owner,
         })
-    }
-}
-
-/// A waiter needs no history: it can read the queue again, and watch from there.
-fn unless_history_is_off(error: Error) -> Result<(), Error> {
-    match error {
-        Error::WatchCanceled { reason } if Cause::WatchHistorySwitch.is_in(&reason) => Ok(()),
-        error => Err(error),
     }
 }
 

@@ -17,6 +17,7 @@ pub(crate) mod fencing;
 mod key_monitor;
 pub(crate) mod lease;
 pub(crate) mod lock;
-mod lock_queue;
+pub(crate) mod lock_queue;
+pub(crate) mod queue_place;
 mod retry_queue;
 pub(crate) mod session;

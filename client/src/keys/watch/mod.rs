@@ -9,7 +9,7 @@
 //! fragments of a revision are buffered until the last one arrives. There is no background task: an unread watch only
 //! falls behind on the server. While it is read, it leaves an endpoint that is silent.
 
-mod position;
+pub(crate) mod position;
 
 use std::collections::VecDeque;
 use std::future::IntoFuture;
@@ -33,6 +33,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
+use crate::client::RequestSettings;
 use crate::client_core::ClientCore;
 use crate::connection::conflict::is_conflict;
 use crate::connection::endpoints::{Claim, Connection, Endpoint, Target};
@@ -40,7 +41,7 @@ use crate::connection::silence::{self, Wait};
 use crate::keys::kv::bytes;
 use crate::keys::range::range_setters;
 use crate::retry::{self, Backoff, FailureKind, RequestKind};
-use crate::{Client, Error, Priority, rt};
+use crate::{Client, Error, rt};
 use position::{BROADCAST_WATCH_ID, Step, WatchPosition};
 
 /// Longest backoff between two attempts to resume.
@@ -246,7 +247,7 @@ impl Session {
 
 struct Driver {
     core: Arc<ClientCore>,
-    priority: Option<Priority>,
+    settings: RequestSettings,
     request: WatchCreateRequest,
     position: WatchPosition,
     session: Option<Session>,
@@ -265,7 +266,7 @@ impl Driver {
         let position = WatchPosition::new(request.start_revision);
         Self {
             core: Arc::clone(&client.core),
-            priority: client.settings.priority,
+            settings: client.settings.clone(),
             request,
             position,
             session: None,
@@ -388,9 +389,7 @@ impl Driver {
         request
             .metadata_mut()
             .insert(holdfast_proto::metadata::REQUIRE_LEADER, tonic::metadata::MetadataValue::from_static("true"));
-        if let Some(priority) = self.priority {
-            priority.insert_into(request.metadata_mut());
-        }
+        self.settings.insert_into(request.metadata_mut());
         let mut stub = WatchClient::new(connection.channel.clone())
             .max_decoding_message_size(self.core.options.response_bytes_max);
         let opened = match rt::timeout(timeout, self.core.unless_left(&slot, Wait::Answer, stub.watch(request))).await {

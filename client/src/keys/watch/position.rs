@@ -12,7 +12,7 @@ pub(super) const BROADCAST_WATCH_ID: i64 = -1;
 
 /// How the watch reacts to a response.
 #[derive(Debug)]
-pub(super) enum Step {
+pub(crate) enum Step {
     Created,
     Deliver(Update),
     /// Nothing to do until the next response.
@@ -93,7 +93,7 @@ impl WatchPosition {
     }
 }
 
-fn canceled(response: &WatchResponse) -> Step {
+pub(crate) fn canceled(response: &WatchResponse) -> Step {
     let reason = &response.cancel_reason;
     if response.compact_revision > 0 {
         return Step::End(Error::Compacted { compact_revision: response.compact_revision });
