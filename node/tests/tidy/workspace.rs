@@ -14,19 +14,20 @@ struct Crate {
     why: &'static str,
 }
 
-const OURS: [&str; 8] = [
+const OURS: [&str; 9] = [
     "holdfast_proto",
     "holdfast_backup",
     "holdfast_base",
     "holdfast_store",
     "holdfast_node",
     "holdfast_client",
+    "holdfast_agent",
     "holdfast_ctl",
     "holdfast_jepsen",
 ];
 
 /// A crate inside the folder of another one comes before it.
-const CRATES: [Crate; 8] = [
+const CRATES: [Crate; 9] = [
     Crate { folder: "proto/", knows: &["holdfast_proto"], why: "the protocol must not depend on its users" },
     Crate {
         folder: "node/crates/backup/",
@@ -47,6 +48,11 @@ const CRATES: [Crate; 8] = [
         folder: "node/",
         knows: &["holdfast_proto", "holdfast_backup", "holdfast_base", "holdfast_store", "holdfast_node"],
         why: "if the server used its own client, tests could not separate their errors",
+    },
+    Crate {
+        folder: "client/agent/",
+        knows: &["holdfast_proto", "holdfast_client", "holdfast_agent"],
+        why: "the agent must reach a cluster only through the client, whose failover it offers",
     },
     Crate {
         folder: "client/ctl/",
