@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   node config cli         builds, starts and stops a member; settings; the command line
+//!   agent                   in the same layer: the process beside an application, which is no member
 //!   gateway admin           the API as JSON over HTTP; health checks, metrics and the console
 //!   api                     gRPC: one module for each service, one entry point, one table of errors
 //!   control repair          loops for leadership, members, space and compaction; finds and repairs damage
@@ -18,6 +19,7 @@
 //! `docs/internals/architecture.md` follows a put through all layers.
 
 pub mod admin;
+pub mod agent;
 pub mod api;
 mod apply;
 pub mod archive;

@@ -3,6 +3,7 @@
 
 #![cfg(not(madsim))]
 
+mod agent;
 mod archive;
 mod bench;
 mod connections;

@@ -18,9 +18,9 @@ use crate::member::RequestError;
 /// etcd's text.
 const NO_LEADER: &str = "RAFT NO LEADER";
 
-struct CheckResult {
-    check: Check,
-    result: Result<(), String>,
+pub struct CheckResult {
+    pub check: Check,
+    pub result: Result<(), String>,
 }
 
 /// `/health`, etcd's older probe: alarms, leader and a read.
@@ -52,7 +52,7 @@ pub fn not_started(why: &str) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], body).into_response()
 }
 
-fn health_response(code: StatusCode, health: &str, reason: &str) -> Response {
+pub fn health_response(code: StatusCode, health: &str, reason: &str) -> Response {
     let body = serde_json::json!({ "health": health, "reason": reason });
     (code, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], body.to_string()).into_response()
 }
@@ -141,9 +141,13 @@ async fn checks_response(probe: &str, checks: &[Check], components: &Components,
             checked.push(CheckResult { check: *check, result });
         }
     }
+    probe_response(&checked, query)
+}
+
+pub fn probe_response(checked: &[CheckResult], query: &Query) -> Response {
     let is_well = checked.iter().all(|checked| checked.result.is_ok());
     let code = if is_well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let body = format_checks(&checked, query.verbose);
+    let body = format_checks(checked, query.verbose);
     (code, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], body).into_response()
 }
 

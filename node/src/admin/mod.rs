@@ -10,13 +10,16 @@
 //! ```
 //!
 //! The client port and `--listen-metrics-urls` serve the others; the peer port serves `/version` and `/health`.
+//! An agent serves the probes, the version and its own metrics (`admin/agent.rs`).
 
+mod agent;
 mod checks;
 mod console;
 mod gauges;
 mod health;
 mod query;
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +32,7 @@ use axum::routing::get;
 use crate::api::{ApiOptions, Components};
 use crate::replication::Replicator;
 
+pub use agent::routes as agent_routes;
 pub use console::routes as console_routes;
 
 use holdfast_base::metrics::Metrics;
@@ -117,7 +121,11 @@ async fn show_metrics(State(admin): State<Admin>) -> Response {
             }
         }
     }
-    match admin.metrics.render() {
+    metrics_response(admin.metrics.render())
+}
+
+fn metrics_response(rendered: Result<String, impl Display>) -> Response {
+    match rendered {
         Ok(text) => ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }

@@ -1,4 +1,4 @@
-//! The command line: `serve`, `dev`, `restore`, `snapshot`, `verify`, `audit`, `version`; as `etcd`, etcd's.
+//! The command line: `serve`, `agent`, `dev`, `restore`, `snapshot`, `verify`, `audit`, `version`; as `etcd`, etcd's.
 //!
 //! Exit codes:
 //!
@@ -12,6 +12,7 @@
 //!
 //! A supervisor should restart the program after 70 and after a signal, but not after 2, which would repeat.
 
+mod agent;
 mod allocator;
 mod audit;
 mod dev;
@@ -64,6 +65,7 @@ pub fn run() -> ExitCode {
     };
     let code = match matches.subcommand() {
         Some(("serve", matches)) => serve::run(matches),
+        Some(("agent", matches)) => agent::run(matches),
         Some(("dev", matches)) => dev::run(matches),
         Some(("restore", matches)) => restore::run(matches),
         Some(("snapshot", matches)) => snapshot::run(matches),
@@ -97,6 +99,7 @@ fn command() -> Command {
         .args_conflicts_with_subcommands(true)
         .arg_required_else_help(true)
         .subcommand(serve_command())
+        .subcommand(agent::command())
         .subcommand(dev::command())
         .subcommand(restore::command())
         .subcommand(snapshot::command())
@@ -123,17 +126,21 @@ fn serve_command() -> Command {
                 .hide(true)
                 .help("Stop when standard input ends"),
         )
-        // As text, which is parsed together with that of the other sources.
-        .args(CompatMode::Holdfast.settings().map(|setting| setting.arg.clone().value_parser(value_parser!(String))))
+        .args(CompatMode::Holdfast.settings().map(text_arg))
 }
 
-fn flags_of(matches: &ArgMatches) -> Vec<(&'static str, String)> {
+/// Takes the value as text, which is parsed together with that of the other sources.
+fn text_arg(setting: FlagSpec) -> Arg {
+    setting.arg.clone().value_parser(value_parser!(String))
+}
+
+fn flags_of(matches: &ArgMatches, settings: impl Iterator<Item = FlagSpec>) -> Vec<(&'static str, String)> {
     let given = |setting: FlagSpec| {
         let id = setting.arg.get_id().as_str();
         let text = matches.get_one::<String>(id)?;
         (matches.value_source(id) == Some(ValueSource::CommandLine)).then(|| (setting.name, text.clone()))
     };
-    CompatMode::Holdfast.settings().filter_map(given).collect()
+    settings.filter_map(given).collect()
 }
 
 fn version_text() -> String {
@@ -167,7 +174,7 @@ mod tests {
         let all = ["holdfast", "serve"].iter().chain(arguments);
         let matches = command().try_get_matches_from(all)?;
         let (_, matches) = matches.subcommand().expect("serve was given");
-        Ok(flags_of(matches))
+        Ok(flags_of(matches, CompatMode::Holdfast.settings()))
     }
 
     #[test]

@@ -12,8 +12,7 @@ use holdfast_node::journal::Journal;
 use holdfast_node::node::io::{EXIT_HALTED, Io};
 use holdfast_node::node::{Node, has_data};
 
-use super::signals::{StopSignals, reload_on_hangup};
-use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, allocator, flags_of, logging, notify, print, traces};
+use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, allocator, flags_of, logging, notify, print, signals, traces};
 
 /// Stops the member when its standard input ends: `dev` holds the other end of the pipe and so leaves no members
 /// behind.
@@ -32,7 +31,8 @@ pub fn run(matches: &ArgMatches) -> u8 {
     ignore_hangup();
     let environment = environment();
     let path = matches.get_one::<String>("config-file").map(PathBuf::from).or_else(|| config_file_of(&environment));
-    let config = match configure(CompatMode::Holdfast, &flags_of(matches), &environment, path.as_deref()) {
+    let flags = flags_of(matches, CompatMode::Holdfast.settings());
+    let config = match configure(CompatMode::Holdfast, &flags, &environment, path.as_deref()) {
         Ok(config) => config,
         Err(error) => {
             print::error(&format!("holdfast: {error}"));
@@ -53,11 +53,19 @@ pub fn run(matches: &ArgMatches) -> u8 {
 
 /// Runs a member until it is stopped. The logger must be installed.
 pub fn run_member(config: Config, journal: Journal, stop_trigger: StopTrigger) -> u8 {
-    for warning in &config.warnings {
+    log_warnings(&config.warnings);
+    config.settings.limits.memory.set_for_process();
+    run_until_exit(tokio::runtime::Builder::new_multi_thread(), serve(config, journal, stop_trigger))
+}
+
+pub fn log_warnings(warnings: &[String]) {
+    for warning in warnings {
         tracing::warn!(detail = warning, "configuration warning");
     }
-    config.settings.limits.memory.set_for_process();
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
+}
+
+/// Ends the process with the exit code of `work`. Returns only if the runtime does not start.
+pub fn run_until_exit(mut builder: tokio::runtime::Builder, work: impl Future<Output = u8>) -> u8 {
     let runtime = match builder.enable_all().thread_name("holdfast").on_thread_park(rt::run_broadcast).build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -65,7 +73,7 @@ pub fn run_member(config: Config, journal: Journal, stop_trigger: StopTrigger) -
             return EXIT_START_FAILED;
         }
     };
-    let code = runtime.block_on(rt::catch_panic(serve(config, journal, stop_trigger))).unwrap_or_else(|panic| {
+    let code = runtime.block_on(rt::catch_panic(work)).unwrap_or_else(|panic| {
         tracing::error!(event = "crash", reason = %panic, doc = "docs/runbooks/member-exits.md#halted", "node halted");
         EXIT_HALTED
     });
@@ -106,13 +114,7 @@ fn read(path: &Path) -> Result<String, ConfigError> {
 }
 
 async fn serve(config: Config, journal: Journal, stop_trigger: StopTrigger) -> u8 {
-    let (mut signals, reloading) = match StopSignals::install().and_then(|stop| Ok((stop, reload_on_hangup()?))) {
-        Ok(signals) => signals,
-        Err(error) => {
-            print::error(&format!("holdfast: signal handler setup failed: {error}"));
-            return EXIT_START_FAILED;
-        }
-    };
+    let Some((mut signals, reloading)) = signals::install() else { return EXIT_START_FAILED };
     let installed = traces::install(&config.traces, &config.settings);
     let tracer = installed.inspect_err(|error| tracing::error!(%error, "trace export unavailable")).ok().flatten();
     let io = Io { journal: Some(journal), tracer, ..Io::real() };

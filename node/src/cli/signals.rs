@@ -6,8 +6,16 @@ use holdfast_base::env::reopen_outputs;
 use holdfast_base::rt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use super::print;
+
+/// Installs all handlers, or prints why that has failed. The future is that of [`reload_on_hangup`].
+pub fn install() -> Option<(StopSignals, impl Future<Output = ()>)> {
+    let installed = StopSignals::install().and_then(|stop| Ok((stop, reload_on_hangup()?)));
+    installed.inspect_err(|error| print::error(&format!("holdfast: signal handler setup failed: {error}"))).ok()
+}
+
 /// Installs the handler of SIGHUP. The future handles the signals, and never resolves.
-pub fn reload_on_hangup() -> io::Result<impl Future<Output = ()>> {
+fn reload_on_hangup() -> io::Result<impl Future<Output = ()>> {
     let mut hangup = signal(SignalKind::hangup())?;
     Ok(async move {
         while hangup.recv().await.is_some() {

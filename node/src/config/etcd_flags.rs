@@ -78,15 +78,15 @@ impl EtcdFlag {
     }
 }
 
-const fn ignored(kind: FlagKind, name: &'static str, why: &'static str) -> EtcdFlag {
+pub(super) const fn ignored(kind: FlagKind, name: &'static str, why: &'static str) -> EtcdFlag {
     EtcdFlag { name, kind, policy: EtcdFlagPolicy::Ignored(why) }
 }
 
-const fn rejected(kind: FlagKind, name: &'static str, instead: &'static str) -> EtcdFlag {
+pub(super) const fn rejected(kind: FlagKind, name: &'static str, instead: &'static str) -> EtcdFlag {
     EtcdFlag { name, kind, policy: EtcdFlagPolicy::Rejected(instead) }
 }
 
-const fn fixed_value(name: &'static str, value: &'static str, instead: &'static str) -> EtcdFlag {
+pub(super) const fn fixed_value(name: &'static str, value: &'static str, instead: &'static str) -> EtcdFlag {
     EtcdFlag { name, kind: FlagKind::Value, policy: EtcdFlagPolicy::FixedValue(value, instead) }
 }
 

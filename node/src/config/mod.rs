@@ -14,8 +14,10 @@
 //! - Names and meanings are etcd's where etcd has the setting.
 //! - A program started as `etcd` ([`CompatMode::Etcd`]) also accepts etcd's other settings (`etcd_flags.rs`), has
 //!   etcd's defaults (`compat_mode.rs`), and lets a file override everything else, as etcd does.
+//! - `agent/` has the settings of `holdfast agent`, most of which are rows of the same table.
 //! - Errors contain the setting's name, its source, the given value and what is expected.
 
+pub mod agent;
 mod archive;
 mod auth;
 mod compat_mode;

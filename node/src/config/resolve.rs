@@ -127,12 +127,13 @@ fn given_settings(sources: &Sources) -> BTreeMap<String, String> {
     lasting.map(|(setting, given)| (setting.name.to_owned(), given.text.clone())).collect()
 }
 
+#[derive(Default)]
 pub(super) struct Addresses {
     pub(super) listen_client: Vec<String>,
     pub(super) listen_peer: Vec<String>,
     pub(super) listen_metrics: Vec<String>,
-    advertise_client: Vec<String>,
-    advertise_peer: Vec<String>,
+    pub(super) advertise_client: Vec<String>,
+    pub(super) advertise_peer: Vec<String>,
 }
 
 fn addresses(flags: &Flags, sources: &Sources, initial_flags: InitialFlags) -> Result<Addresses, ConfigError> {
@@ -206,7 +207,7 @@ fn timing(flags: &Flags, sources: &Sources) -> Result<Timing, ConfigError> {
 }
 
 /// The ranges in the table keep the casts exact.
-fn limits(flags: &Flags, compat_mode: CompatMode) -> Limits {
+pub(super) fn limits(flags: &Flags, compat_mode: CompatMode) -> Limits {
     let Flags { limits, cluster, .. } = flags;
     let memory_bytes =
         limits.max_memory_bytes.or_else(memory_limit_bytes).unwrap_or(MemoryBudget::DEFAULT_LIMIT_BYTES as u64);
@@ -236,7 +237,7 @@ fn limits(flags: &Flags, compat_mode: CompatMode) -> Limits {
     }
 }
 
-fn memory_warning(limits: &Limits) -> Option<String> {
+pub(super) fn memory_warning(limits: &Limits) -> Option<String> {
     let (memory, request) = (ByteSize(limits.memory.limit_bytes() as u64), ByteSize(limits.request_bytes_max as u64));
     if let Some(available) = memory_limit_bytes().map(ByteSize).filter(|available| available.0 < memory.0) {
         return Some(format!("--max-memory-bytes too high: the machine or cgroup has {available}; lower or remove it"));
@@ -248,7 +249,7 @@ fn memory_warning(limits: &Limits) -> Option<String> {
 }
 
 /// As in etcd, 0 for either disables pings to clients.
-fn keepalive(flags: &LimitFlags) -> Keepalive {
+pub(super) fn keepalive(flags: &LimitFlags) -> Keepalive {
     let pings = !flags.grpc_keepalive_interval.is_zero() && !flags.grpc_keepalive_timeout.is_zero();
     Keepalive {
         interval: pings.then_some(flags.grpc_keepalive_interval.max(KEEPALIVE_MIN)),

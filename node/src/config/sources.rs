@@ -187,7 +187,7 @@ impl CompatMode {
     }
 }
 
-fn variable(prefix: &str, name: &str) -> String {
+pub(super) fn variable(prefix: &str, name: &str) -> String {
     format!("{prefix}{}", name.to_ascii_uppercase().replace('-', "_"))
 }
 

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use clap::{Arg, Args as _, Command, FromArgMatches as _};
+use clap::{Arg, Args as _, Command, FromArgMatches};
 use holdfast_proto::text::size_text;
 
 use super::flags::{Flags, WITHOUT_EFFECT};
-use super::{CompatMode, ConfigError, Sources, values};
+use super::{CompatMode, ConfigError, RawValue, Sources, values};
 
 static NATIVE_TABLE: LazyLock<Command> =
     LazyLock::new(|| Flags::augment_args(Command::new("serve").no_binary_name(true)).mut_args(with_go_syntax));
@@ -42,7 +42,7 @@ pub enum FlagKind {
 }
 
 impl FlagSpec {
-    fn new(arg: &'static Arg) -> Self {
+    pub(super) fn new(arg: &'static Arg) -> Self {
         let placeholder = arg.get_value_names().and_then(<[_]>::first).expect("clap derives it").as_str();
         let kind = match placeholder {
             _ if is_of_type::<bool>(arg) => FlagKind::Switch,
@@ -75,7 +75,7 @@ fn is_of_type<T: 'static>(arg: &Arg) -> bool {
 }
 
 /// A switch is `--flag` or `--flag=false`, but not `--flag false`. Any other flag takes the next word.
-fn with_go_syntax(arg: Arg) -> Arg {
+pub(super) fn with_go_syntax(arg: Arg) -> Arg {
     if !is_of_type::<bool>(&arg) {
         return arg.allow_hyphen_values(true);
     }
@@ -118,9 +118,16 @@ pub fn nearest_name(unknown: &str) -> Option<&'static str> {
 
 /// Parses the given values, and adds the defaults.
 pub(super) fn parse(sources: &Sources) -> Result<Flags, ConfigError> {
-    let mut table = sources.compat_mode().table().clone();
+    parse_given(sources.compat_mode().table().clone(), sources.given())
+}
+
+/// Like [`parse`], with any `table` of the type `T`.
+pub(super) fn parse_given<'v, T: FromArgMatches>(
+    mut table: Command,
+    given_values: impl Iterator<Item = (FlagSpec, &'v RawValue)>,
+) -> Result<T, ConfigError> {
     let mut words = Vec::new();
-    for (setting, given) in sources.given() {
+    for (setting, given) in given_values {
         if given.text.is_empty() && setting.placeholder == "FILE" {
             continue;
         }
@@ -132,7 +139,7 @@ pub(super) fn parse(sources: &Sources) -> Result<Flags, ConfigError> {
         }
         words.push(word);
     }
-    let flags = table.try_get_matches_from(words).and_then(|matches| Flags::from_arg_matches(&matches));
+    let flags = table.try_get_matches_from(words).and_then(|matches| T::from_arg_matches(&matches));
     flags.map_err(|error| ConfigError::Conflict(error.to_string()))
 }
 

@@ -81,7 +81,7 @@ fn pair(prefix: &str, certificate: Option<PathBuf>, key: Option<PathBuf>) -> Res
     }
 }
 
-fn conflict<T>(text: impl Into<String>) -> Result<T, ConfigError> {
+pub(super) fn conflict<T>(text: impl Into<String>) -> Result<T, ConfigError> {
     Err(ConfigError::Conflict(text.into()))
 }
 

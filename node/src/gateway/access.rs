@@ -85,7 +85,7 @@ impl PageRules {
         let only_reads = request.method().is_safe() && !headers.contains_key(header::UPGRADE);
         if !only_reads && is_cross_origin(request) {
             return Some(
-                (StatusCode::FORBIDDEN, "origin not allowed; add it to --cors of this member\n").into_response(),
+                (StatusCode::FORBIDDEN, "origin not allowed; add it to --cors of this server\n").into_response(),
             );
         }
         // With TLS the browser has checked the name against the certificate.
@@ -126,7 +126,7 @@ impl AccessRules {
             tracing::warn!(host, suppressed, doc = "docs/operate/status.md#web-pages", "host not whitelisted");
         }
         let text = format!(
-            "host not whitelisted: {host:?}; use a known host name, or start this member with \
+            "host not whitelisted: {host:?}; use a known host name, or start this server with \
              --host-whitelist={host}, followed by all other names and addresses that HTTP clients use.\n\
              The list protects against DNS rebinding (CVE-2018-5702).\n"
         );

@@ -39,7 +39,7 @@ use crate::net;
 
 pub use access::{AllowList, HttpAccess, PageRules, with_access_rules};
 
-use holdfast_base::metrics::{GatewayMetrics, Metrics};
+use holdfast_base::metrics::GatewayMetrics;
 use holdfast_base::rt;
 use holdfast_base::types::Limits;
 
@@ -73,7 +73,7 @@ struct Gateway {
     metrics: GatewayMetrics,
 }
 
-pub fn routes(grpc: &net::Handler, limits: &Limits, metrics: &Metrics) -> Router {
+pub fn routes(grpc: &net::Handler, limits: &Limits, metrics: &GatewayMetrics) -> Router {
     let pool = DescriptorPool::decode(CLIENT_DESCRIPTORS).expect("the contract was compiled into this program");
     let gateway = Gateway {
         grpc: grpc.clone(),
@@ -83,7 +83,7 @@ pub fn routes(grpc: &net::Handler, limits: &Limits, metrics: &Metrics) -> Router
             values_max: limits.request_parts_max(),
         },
         stream_limit: StreamLimit::new(limits.streams_max),
-        metrics: metrics.gateway.clone(),
+        metrics: metrics.clone(),
     };
     let paths = Router::new().route("/v3/{*method}", any(answer)).route("/v3beta/{*method}", any(answer));
     paths.route("/v3/", any(answer)).with_state(gateway)

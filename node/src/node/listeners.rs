@@ -12,13 +12,13 @@ use holdfast_base::env::{DescriptorBudget, Halt};
 use holdfast_base::metrics::ConnectionMetrics;
 use holdfast_base::rt;
 use holdfast_base::tls::{NodeTls, SelfSignedHosts, ServerTls};
-use holdfast_base::types::{has_tls, unix_socket_path};
+use holdfast_base::types::{Limits, has_tls, unix_socket_path};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::StartError;
 use crate::net;
-use crate::node::settings::Settings;
+use crate::node::settings::{Keepalive, Settings};
 
 /// With a lower limit of open files, a member works but can serve few clients.
 const OPEN_FILES_WARN_BELOW: u64 = 1024;
@@ -51,9 +51,9 @@ pub struct PortOptions {
 
 impl PortOptions {
     /// Divides the file descriptors of this process between the ports, and warns if there are few.
-    pub fn new(settings: &Settings, metrics: &ConnectionMetrics) -> Self {
+    pub fn new(limits: &Limits, keepalive: Keepalive, metrics: &ConnectionMetrics) -> Self {
         let budget = DescriptorBudget::of_process();
-        let wanted = settings.limits.client_connections_max;
+        let wanted = limits.client_connections_max;
         let client_connections_max = wanted.unwrap_or(budget.client_connections).min(budget.client_connections_max);
         if budget.open_files_max < OPEN_FILES_WARN_BELOW || wanted.is_some_and(|wanted| wanted > client_connections_max)
         {
@@ -68,13 +68,13 @@ impl PortOptions {
         }
         let options = |port, connections_max, memory| net::ServerOptions {
             connections: net::Connections::new(connections_max, memory, metrics.of_port(port)),
-            streams_max: settings.limits.streams_max,
-            ping_interval: settings.keepalive.interval,
-            ping_timeout: settings.keepalive.timeout,
+            streams_max: limits.streams_max,
+            ping_interval: keepalive.interval,
+            ping_timeout: keepalive.timeout,
             windows: net::Windows::CLIENTS,
             is_peer_port: false,
         };
-        let memory = &settings.limits.memory;
+        let memory = &limits.memory;
         Self {
             client: options("client", client_connections_max, Some(net::PortMemory::of_clients(memory))),
             metrics: options("metrics", budget.metrics_connections, Some(net::PortMemory::of_metrics(memory))),
@@ -190,7 +190,7 @@ impl Binding<'_> {
 }
 
 /// Binds the addresses of `urls`. Those with `https` or `unixs` use `tls`.
-async fn bind_all(urls: &[String], tls: Option<&ServerTls>) -> Result<Vec<net::BoundListener>, StartError> {
+pub async fn bind_all(urls: &[String], tls: Option<&ServerTls>) -> Result<Vec<net::BoundListener>, StartError> {
     let mut bindings: Vec<Binding<'_>> = Vec::new();
     for url in urls {
         for address in addresses_of(url).map_err(|source| StartError::Listen { url: url.clone(), source })? {

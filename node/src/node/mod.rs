@@ -22,7 +22,7 @@ mod error;
 pub mod first_state;
 pub mod io;
 mod jwt_keys;
-mod listeners;
+pub(crate) mod listeners;
 mod log_damage;
 mod lost_terms;
 #[cfg(not(madsim))]
@@ -201,7 +201,7 @@ impl Node {
         let startup = StartupPorts::new();
         let early_metrics = EarlyMetrics::default();
         tls.watch(&early_metrics.tls, &io.halt);
-        let options = PortOptions::new(&settings, &early_metrics.connections);
+        let options = PortOptions::new(&settings.limits, settings.keepalive, &early_metrics.connections);
         let mut clients = ServerBuilder::new(&io.halt);
         let pages = gateway::PageRules::new(&settings.access, &settings.advertise_client_urls);
         clients.add_all(listeners.client, &options.client, &pages.guard(startup.client_routes()));
@@ -275,7 +275,7 @@ async fn open_ports(
     let api::ApiOptions { components, metrics, .. } = options;
     let (services, replica) = (api::client_services(options), components.member.replica());
     let admin = admin::routes(options);
-    let json = gateway::routes(&services.grpc, components.member.limits(), metrics);
+    let json = gateway::routes(&services.grpc, components.member.limits(), &metrics.gateway);
     let http =
         gateway::with_access_rules(admin.clone().merge(json).merge(admin::console_routes()), settings.access.clone());
     // The peer port first: elections need it.

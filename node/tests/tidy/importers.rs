@@ -12,11 +12,16 @@ struct Rule {
     why: &'static str,
 }
 
-const RULES: [Rule; 16] = [
+const RULES: [Rule; 17] = [
     Rule {
         paths: &["openraft", "openraft_rt", "openraft_rt_tokio"],
         allowed: &["raft/", "rt/"],
         why: "openraft's interface changes between versions: an upgrade may affect only raft/ and rt/",
+    },
+    Rule {
+        paths: &["holdfast_client", "holdfast_agent"],
+        allowed: &["agent/"],
+        why: "if a member used its own client, tests could not separate their errors",
     },
     Rule {
         paths: &["rocksdb", "librocksdb_sys"],
@@ -47,6 +52,7 @@ const RULES: [Rule; 16] = [
             "admin/",
             "net/",
             "node/",
+            "agent/",
         ],
         why: "only clients and servers may use gRPC; other code must not depend on the protocol",
     },
@@ -57,7 +63,7 @@ const RULES: [Rule; 16] = [
     },
     Rule {
         paths: &["axum", "hyper", "hyper_util", "tower", "tower_service"],
-        allowed: &["api/", "raft/", "gateway/", "admin/", "net/", "node/"],
+        allowed: &["api/", "raft/", "gateway/", "admin/", "net/", "node/", "agent/"],
         why: "only clients and servers may use HTTP",
     },
     Rule {
@@ -80,8 +86,8 @@ const RULES: [Rule; 16] = [
             "gateway/",
             "admin/",
             "node/",
+            "agent/",
             "cli/",
-            "main.rs",
         ],
         why: "the store is synchronous code that gets the time from its caller, so a replay gives the same result",
     },
@@ -139,7 +145,7 @@ const RULES: [Rule; 16] = [
     },
     Rule {
         paths: &["clap", "serde_saphyr"],
-        allowed: &["config/", "cli/", "main.rs"],
+        allowed: &["config/", "cli/"],
         why: "only the top layer parses settings; the other layers get typed values",
     },
 ];
@@ -182,6 +188,7 @@ mod tests {
             lines("node/src/requests/reads/read_index.rs", "#[rocksdb::x]\nuse ::openraft::Raft;\nuse rand as dice;"),
             [1, 2, 3]
         );
+        assert_eq!(lines("node/src/api/etcd/kv.rs", "use holdfast_client::Client;\nuse holdfast_agent::x;"), [1, 2]);
         assert_eq!(lines("node/crates/store/src/state/apply.rs", "let now = std::time::Instant::now();"), [1]);
     }
 
@@ -195,6 +202,7 @@ mod tests {
                 .is_empty()
         );
         assert!(lines("node/crates/store/src/wal/log.rs", "#[cfg(test)]\nmod tests { use rand::Rng; }").is_empty());
+        assert!(lines("node/src/agent/mod.rs", "use holdfast_client::Client;").is_empty());
         assert!(lines("client/src/kv.rs", "use tonic::Status;").is_empty());
     }
 

@@ -43,7 +43,7 @@ const LAYERS: [Layer; 12] = [
     Layer { modules: &["api"], why: "this layer is the gRPC API, which the layers above also use" },
     Layer { modules: &["gateway", "admin"], why: "this layer is HTTP on top of the layers below" },
     Layer {
-        modules: &["node", "config", "cli", "main", "lib"],
+        modules: &["node", "agent", "config", "cli", "lib"],
         why: "the top layer connects the others; no module may import it",
     },
 ];

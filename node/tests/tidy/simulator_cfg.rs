@@ -14,7 +14,7 @@ const ALLOWED: [&str; 10] = [
     "node/mod.rs",
     "node/io.rs",
     "lib.rs",
-    "main.rs",
+    "cli/main.rs",
     "storage/mod.rs",
 ];
 

@@ -19,6 +19,9 @@ Usage:
 
   etcd --config-file
     Path to a file of settings. With a file, other flags and environment variables are passed over.
+
+  etcd grpc-proxy start [flags]
+    Start the agent, which gives an application one endpoint for the cluster.
 ";
 
 pub fn text() -> String {

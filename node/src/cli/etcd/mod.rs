@@ -4,11 +4,13 @@
 //!   etcd --name n1 --data-dir d ...       flags.rs: parsed like Go
 //!   ETCD_NAME=n1                          config/: settings, ignored flags, rejected flags
 //!   etcd --config-file etcd.yml           serve.rs: the same member as under the other name
+//!   etcd grpc-proxy start ...             grpc_proxy.rs: the agent
 //! ```
 //!
 //! Exit codes are etcd's: 2 for an invalid command line, 1 for invalid settings, 0 when stopped on request.
 
 mod flags;
+mod grpc_proxy;
 mod help;
 
 use std::ffi::OsStr;
@@ -25,6 +27,9 @@ pub fn is_called_as_etcd(program: Option<&OsStr>) -> bool {
 }
 
 pub fn run(words: &[String]) -> u8 {
+    if words.first().is_some_and(|word| word == grpc_proxy::NAME) {
+        return grpc_proxy::run(words);
+    }
     let (flags, config_file) = match flags::parse(words) {
         Ok(ParsedArgs::Help) => return print::output(&help::text()),
         Ok(ParsedArgs::Version) => return print::output(&etcd_version_text()),

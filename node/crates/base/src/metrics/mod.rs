@@ -13,6 +13,7 @@
 //! - Each node has its own registry. There is no static one, so two nodes in one process are counted separately.
 
 mod admission;
+mod agent;
 mod archive;
 mod connections;
 mod disk;
@@ -33,9 +34,11 @@ mod tls;
 mod traffic;
 
 use prometheus::core::Collector;
+use prometheus::proto::MetricFamily;
 use prometheus::{Registry, TextEncoder};
 
 pub use admission::{AdmissionMetrics, RejectionReason};
+pub use agent::{AgentGauges, AgentMetrics};
 pub use archive::ArchiveMetrics;
 pub use connections::{ConnectionMetrics, PortMetrics};
 pub use disk::DiskMetrics;
@@ -132,10 +135,15 @@ impl Metrics {
 
     /// Prometheus' text format, version 0.0.4.
     pub fn render(&self) -> Result<String, prometheus::Error> {
-        let mut text = TextEncoder::new().encode_to_string(&self.registry.gather())?;
-        process::append(&mut text);
-        Ok(text)
+        render(self.registry.gather())
     }
+}
+
+/// With the metrics of the process.
+fn render(families: Vec<MetricFamily>) -> Result<String, prometheus::Error> {
+    let mut text = TextEncoder::new().encode_to_string(&families)?;
+    process::append(&mut text);
+    Ok(text)
 }
 
 fn register<C: Collector + Clone + 'static>(registry: &Registry, made: prometheus::Result<C>) -> C {

@@ -1,4 +1,4 @@
-//! Generates `docs/reference/metrics.md` from the metrics that a member registers. `make reference` rewrites the page.
+//! Generates `docs/reference/metrics.md` from the metrics of a member and an agent. `make reference` rewrites it.
 
 // The test reads and writes a file of the checkout.
 #![allow(clippy::disallowed_methods)]
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use prometheus::core::Collector;
 
-use super::{EarlyMetrics, Metrics, NodeLabels, process};
+use super::{AgentMetrics, EarlyMetrics, Metrics, NodeLabels, process};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/metrics.md");
 const HEAD: &str = "# Metrics
@@ -18,6 +18,15 @@ const HEAD: &str = "# Metrics
 Each member serves these at `/metrics` on its client URLs, and on `--listen-metrics-urls`. Names that do not begin with
 `holdfast_` are etcd's. A metric with labels appears when it is first used, and those of the archive only with
 `--archive-url`. [Monitoring](../operate/monitoring.md) has the alerts and dashboards.
+
+| metric | type | labels | meaning |
+|---|---|---|---|
+";
+
+const AGENT_HEAD: &str = "
+## The agent
+
+An [agent](../operate/agent.md) serves these, and the `process_` and `os_` metrics above.
 
 | metric | type | labels | meaning |
 |---|---|---|---|
@@ -38,6 +47,10 @@ pub(super) fn record(metric: &dyn Collector) {
     }
 }
 
+fn table(head: &str, rows: &BTreeMap<String, String>) -> String {
+    rows.iter().fold(head.to_owned(), |page, (name, cells)| page + &format!("| `{name}` | {cells} |\n"))
+}
+
 #[test]
 #[cfg(target_os = "linux")]
 fn reference_page_lists_all_metrics() {
@@ -52,7 +65,8 @@ fn reference_page_lists_all_metrics() {
         let kind = texts.next().unwrap().rsplit(' ').next().unwrap();
         rows.insert(name.to_owned(), format!("{kind} |  | {help}"));
     }
-    let page = rows.iter().fold(HEAD.to_owned(), |page, (name, cells)| page + &format!("| `{name}` | {cells} |\n"));
+    AgentMetrics::new("0").render(&Default::default()).unwrap();
+    let page = table(HEAD, &rows) + &table(AGENT_HEAD, &ROWS.take());
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(PAGE, &page).unwrap();
     }

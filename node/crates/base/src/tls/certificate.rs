@@ -57,7 +57,8 @@ fn invalid_pem(file: &Path) -> impl Fn(String) -> TlsError {
     move |reason| TlsError::InvalidPem { file: file.to_owned(), reason }
 }
 
-fn chain(files: &Files, file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+/// Never empty.
+pub fn chain(files: &Files, file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let chain = pem::certificates(files.bytes(file)?).map_err(invalid_pem(file))?;
     if chain.is_empty() {
         return Err(TlsError::NoCertificate { file: file.to_owned() });

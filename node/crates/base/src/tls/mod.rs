@@ -44,7 +44,7 @@ pub use slots::{PeerTls, ServerTls, ServerTlsConfig};
 use crate::env::{Disk, Halt};
 use crate::metrics::TlsMetrics;
 use crate::rt;
-use crate::types::{KeyPairFiles, PortTlsSettings, ServerCertSource, TlsSettings};
+use crate::types::{AllowedCertNames, KeyPairFiles, PortTlsSettings, ServerCertSource, TlsSettings};
 use cipher_suites::TlsParameters;
 use files::Files;
 use port::{PortTlsBuilder, PortUse};
@@ -158,6 +158,17 @@ pub fn dial_with(trusted_ca: &[u8], certificate: &[u8], key: &[u8]) -> Result<Pe
     let rules = PortTlsBuilder { settings, parameters, self_signed: None, port_use: PortUse::ServingAndDialling };
     let files = Files::of(&[(ca_name, trusted_ca), (certificate_name, certificate), (key_name, key)]);
     Ok(rules.build(&files, now_unix_s())?.dial.map(PeerTls::new).unwrap_or_default())
+}
+
+/// The rule that admits only certificates for the same user as the one in `file`: by its URI, or else by its common
+/// name. All are admitted if it has neither. Blocks.
+pub fn same_user_as(file: &Path, disk: &dyn Disk) -> Result<AllowedCertNames, TlsError> {
+    let chain = certificate::chain(&Files::read(disk, &[file.to_owned()]), file)?;
+    Ok(match (certificate::uri(&chain[0]), certificate::common_name(&chain[0])) {
+        (uri, _) if !uri.is_empty() => AllowedCertNames::Uris(vec![uri]),
+        (_, name) if !name.is_empty() => AllowedCertNames::CommonNames(vec![name]),
+        _ => AllowedCertNames::All,
+    })
 }
 
 fn now_unix_s() -> i64 {

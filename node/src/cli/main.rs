@@ -1,6 +1,7 @@
-//! The `holdfast` program. The commands are in `cli/`; the server is in the library.
+//! The `holdfast` program. The commands are in this folder; the server and the agent are in the library.
 
 #[cfg(not(madsim))]
+#[path = "mod.rs"]
 mod cli;
 
 #[cfg(not(madsim))]
