@@ -75,7 +75,7 @@ cp -r README.md CHANGELOG.md SECURITY.md LICENSE docs "$files"
 # The demos run only in a checkout.
 rm -r "$files/docs/demos"
 cargo deb --quiet --package holdfast-node --no-build --no-strip --output "$dist/"
-cp deploy/{systemd/holdfast.service,config/holdfast.yaml} "$files"
+cp deploy/{systemd/*.service,config/holdfast.yaml,kubernetes/agent-sidecar.yaml} "$files"
 name=holdfast-$(cargo pkgid --package holdfast-node | sed 's/.*@//')-linux-$(uname -m)
 tar --create --gzip --owner=0 --group=0 --file "$dist/$name.tar.gz" --directory "$dist" --transform "s/^files/$name/" files
 (cd "$dist" && sha256sum ./*.deb ./*.tar.gz | tee SHA256SUMS)
