@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "holdfast/compat/etcd/harness"
+	. "holdfast/compat/etcd/history"
 )
 
 const (
@@ -52,7 +53,7 @@ func (m *migration) probe(title string, target *Cluster, action func()) {
 	var puts, gets latencies
 	probes, value := newLoops(), strings.Repeat("v", 256)
 	for number := range probeClients {
-		c, key := m.connectApp(target, number), fmt.Sprint(appPrefix, number)
+		c, key := m.connectApp(target, number), fmt.Sprint(AppPrefix, number)
 		defer c.Close()
 		get(c.Client, key)
 		probes.repeat(probeInterval, func() {

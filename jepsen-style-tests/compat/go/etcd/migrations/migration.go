@@ -20,10 +20,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "holdfast/compat/etcd/harness"
+	. "holdfast/compat/etcd/history"
 )
-
-// All that the role "app" may read and write.
-const appPrefix = "app/"
 
 // migration is the two clusters, and the operator who moves from one to the other.
 type migration struct {
@@ -55,8 +53,8 @@ func newMigration(timeout time.Duration, flags ...string) *migration {
 		Must(m.etcd.Root.RoleAdd(ctx, name))
 		m.addUser(name, name)
 	}
-	end, readWrite := clientv3.GetPrefixRangeEnd(appPrefix), clientv3.PermissionType(clientv3.PermReadWrite)
-	Must(m.etcd.Root.RoleGrantPermission(ctx, "app", appPrefix, end, readWrite))
+	end, readWrite := clientv3.GetPrefixRangeEnd(AppPrefix), clientv3.PermissionType(clientv3.PermReadWrite)
+	Must(m.etcd.Root.RoleGrantPermission(ctx, "app", AppPrefix, end, readWrite))
 	Must(m.etcd.Root.AuthEnable(ctx))
 	return m
 }
@@ -91,7 +89,7 @@ func inParallel(count, workers int, call func(number int)) {
 	running.Wait()
 }
 
-// fill writes random values to etcd, outside of appPrefix. The first keys get one of the leases each.
+// fill writes random values to etcd, outside of AppPrefix. The first keys get one of the leases each.
 func (m *migration) fill(megabytes int, leases []clientv3.LeaseID) {
 	const keysPerTxn = 50
 	inParallel(megabytes*1e6 / *valueBytes / keysPerTxn, 8, func(txn int) {

@@ -17,6 +17,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "holdfast/compat/etcd/harness"
+	. "holdfast/compat/etcd/history"
 )
 
 const (
@@ -51,9 +52,9 @@ func runRound() {
 	h := &r.work.history
 	encoded := Must(json.Marshal(h))
 	Check(os.WriteFile(filepath.Join(*folder, "history.json"), encoded, 0o600))
-	Check(h.check())
+	Check(h.Check())
 	requireTamperingFails(encoded)
-	answered := slices.DeleteFunc(h.Operations, func(op operation) bool { return op.Error != "" })
+	answered := slices.DeleteFunc(h.Operations, func(op Operation) bool { return op.Error != "" })
 	fmt.Printf("ok in %.0f s: %d kills, %d cut-overs, %d operations, %d events, %d locks, %d leases\n",
 		Now().Seconds(), r.kills, r.cutovers, len(answered), len(h.Watches[0]), len(h.Holds), len(h.Leases))
 }
@@ -66,20 +67,20 @@ func get(c *clientv3.Client, prefix string, options ...clientv3.OpOption) *clien
 
 func (r *round) startClients() {
 	w := &workload{loops: newLoops()}
-	w.history.First = get(r.etcd.Root, appPrefix).Header.Revision + 1
-	w.history.Watches = make([][]event, movingClients+1)
+	w.history.First = get(r.etcd.Root, AppPrefix).Header.Revision + 1
+	w.history.Watches = make([][]Event, movingClients+1)
 	for number := range movingClients {
 		c := r.connectApp(r.etcd, number)
-		w.useRegisters(c, number, kindGet, kindGet, kindPut, kindSwap, kindSwap, kindPutAndDelete)
+		w.useRegisters(c, number, KindGet, KindGet, KindPut, KindSwap, KindSwap, KindPutAndDelete)
 		w.useLeases(c, func() time.Duration { return rand.N(2 * leaseTTL) })
 		w.useLock(c, "short", operationInterval)
-		w.useLock(c, "long", never)
+		w.useLock(c, "long", Never)
 		r.clients = append(r.clients, c)
 	}
 	// It does not read, because a fenced etcd answers with old data.
 	late := r.connectApp(r.etcd, rand.IntN(2))
-	w.useRegisters(late, movingClients, kindPut, kindPutAndDelete)
-	w.useLeases(late, func() time.Duration { return never })
+	w.useRegisters(late, movingClients, KindPut, KindPutAndDelete)
+	w.useLeases(late, func() time.Duration { return Never })
 	r.work, r.clients = w, append(r.clients, late)
 	for number, c := range r.clients {
 		w.watching.Go(func() { w.watch(c, number) })
@@ -185,13 +186,13 @@ func (r *round) checkSource() {
 	for _, endpoint := range r.etcd.Endpoints {
 		c := connect([]string{endpoint}, r.app, "")
 		Retry("the rejection of a write at etcd", func(ctx context.Context) (any, error) {
-			_, err := c.Put(ctx, appPrefix+"fenced", "")
+			_, err := c.Put(ctx, AppPrefix+"fenced", "")
 			return nil, requireError(err, rpctypes.ErrCorrupt)
 		})
 		c.Close()
 	}
 	source := get(r.etcd.Root, "")
-	r.work.record(func(h *history) { h.Cutover = source.Header.Revision })
+	r.work.record(func(h *History) { h.Cutover = source.Header.Revision })
 	moved := get(r.holdfast.Root, "", clientv3.WithRev(source.Header.Revision))
 	isEqual := func(a, b *mvccpb.KeyValue) bool { return a.String() == b.String() }
 	if !slices.EqualFunc(source.Kvs, moved.Kvs, isEqual) {
@@ -217,10 +218,10 @@ func (r *round) endClients() {
 		}
 		return nil, nil
 	})
-	Retry("the last write", func(ctx context.Context) (any, error) { return newcomer.Put(ctx, lastKey, "") })
+	Retry("the last write", func(ctx context.Context) (any, error) { return newcomer.Put(ctx, LastKey, "") })
 	log.Println("waiting for the watches")
 	r.work.watching.Wait()
-	if revision := get(r.etcd.Root, appPrefix).Header.Revision; revision != r.work.history.Cutover {
+	if revision := get(r.etcd.Root, AppPrefix).Header.Revision; revision != r.work.history.Cutover {
 		log.Fatalf("etcd has written after the cut-over: revision %d, was %d", revision, r.work.history.Cutover)
 	}
 }
@@ -229,7 +230,7 @@ func (r *round) endClients() {
 func (r *round) awaitProgress(client int) {
 	Retry(fmt.Sprint("writes of client ", client), func(context.Context) (_ any, err error) {
 		writes := 0
-		r.work.record(func(h *history) {
+		r.work.record(func(h *History) {
 			for _, op := range h.Operations {
 				if op.Client == client && op.HasWritten && op.Revision > h.Cutover {
 					writes++

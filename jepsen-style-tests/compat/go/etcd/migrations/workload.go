@@ -11,7 +11,6 @@ import (
 	"sync"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
@@ -19,13 +18,11 @@ import (
 	"google.golang.org/grpc/status"
 
 	. "holdfast/compat/etcd/harness"
+	. "holdfast/compat/etcd/history"
 )
 
 const (
-	registerPrefix = appPrefix + "register/"
-	leasedPrefix   = appPrefix + "leased/"
-	// Its event ends the watches.
-	lastKey = appPrefix + "last"
+	leasedPrefix = AppPrefix + "leased/"
 
 	operationInterval = 30 * time.Millisecond
 	renewalInterval   = 500 * time.Millisecond
@@ -39,58 +36,13 @@ type workload struct {
 	*loops
 	watching sync.WaitGroup
 	mutex    sync.Mutex
-	history  history
+	history  History
 }
 
-func (w *workload) record(change func(*history)) {
+func (w *workload) record(change func(*History)) {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	change(&w.history)
-}
-
-func registerKey(number int) string { return fmt.Sprint(registerPrefix, number) }
-
-func toRegister(kvs ...*mvccpb.KeyValue) register {
-	if len(kvs) == 0 || kvs[0] == nil {
-		return register{}
-	}
-	return register{string(kvs[0].Value), kvs[0].CreateRevision, kvs[0].ModRevision, kvs[0].Version}
-}
-
-// execute sends an operation, and fills in its answer.
-func execute(ctx context.Context, c *client, op *operation) (err error) {
-	key := registerKey(op.Key)
-	var txn *clientv3.TxnResponse
-	switch op.Kind {
-	case kindGet:
-		response, err := c.Get(ctx, registerPrefix, clientv3.WithPrefix())
-		if err != nil {
-			return err
-		}
-		op.Revision = response.Header.Revision
-		for number := range registerCount {
-			isOther := func(kv *mvccpb.KeyValue) bool { return string(kv.Key) != registerKey(number) }
-			op.Seen[number] = toRegister(slices.DeleteFunc(slices.Clone(response.Kvs), isOther)...)
-		}
-		return nil
-	case kindPut:
-		response, err := c.Put(ctx, key, op.Value, clientv3.WithPrevKV())
-		if err == nil {
-			op.Revision, op.HasWritten, op.Seen[op.Key] = response.Header.Revision, true, toRegister(response.PrevKv)
-		}
-		return err
-	case kindSwap:
-		txn, err = c.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", op.Expected)).
-			Then(clientv3.OpGet(key), clientv3.OpPut(key, op.Value)).Else(clientv3.OpGet(key)).Commit()
-	case kindPutAndDelete:
-		deletion := clientv3.OpDelete(registerKey(op.nextKey()))
-		txn, err = c.Txn(ctx).Then(clientv3.OpGet(key), clientv3.OpPut(key, op.Value), deletion).Commit()
-	}
-	if err == nil {
-		op.Revision, op.HasWritten = txn.Header.Revision, txn.Succeeded
-		op.Seen[op.Key] = toRegister(txn.Responses[0].GetResponseRange().Kvs...)
-	}
-	return err
 }
 
 // isTransient is true for the errors that a kill may cause.
@@ -105,12 +57,12 @@ func isTransient(err error) bool {
 }
 
 func (w *workload) useRegisters(c *client, number int, kinds ...string) {
-	var known [registerCount]register
+	var known [RegisterCount]Register
 	w.repeat(operationInterval, func() {
-		op := operation{Client: number, Kind: kinds[rand.IntN(len(kinds))], Key: rand.IntN(registerCount), Call: Now()}
+		op := Operation{Client: number, Kind: kinds[rand.IntN(len(kinds))], Key: rand.IntN(RegisterCount), Call: Now()}
 		op.Value, op.Expected = fmt.Sprintf("%d/%d", number, op.Call), known[op.Key].ModRevision
-		op.IsAtHoldfast, op.Seen = c.hasMoved.Load(), map[int]register{}
-		_, err := Request(func(ctx context.Context) (any, error) { return nil, execute(ctx, c, &op) })
+		op.IsAtHoldfast, op.Seen = c.hasMoved.Load(), map[int]Register{}
+		_, err := Request(func(ctx context.Context) (any, error) { return nil, Execute(ctx, c, &op) })
 		op.Return = Now()
 		if err != nil {
 			op.Error, op.IsFenced = err.Error(), errors.Is(err, rpctypes.ErrCorrupt)
@@ -121,16 +73,16 @@ func (w *workload) useRegisters(c *client, number int, kinds ...string) {
 		for key, seen := range op.Seen {
 			known[key] = seen
 		}
-		w.record(func(h *history) { h.Operations = append(h.Operations, op) })
+		w.record(func(h *History) { h.Operations = append(h.Operations, op) })
 	})
 }
 
-// watch receives events until lastKey is written. The client resumes by itself, except after an error of its login
+// watch receives events until LastKey is written. The client resumes by itself, except after an error of its login
 // for the new stream: clientv3 does not recognize that one as transient.
 func (w *workload) watch(c *client, number int) {
 	next := w.history.First
 	open := func() clientv3.WatchChan {
-		return c.Watch(context.Background(), appPrefix, clientv3.WithPrefix(), clientv3.WithRev(next))
+		return c.Watch(context.Background(), AppPrefix, clientv3.WithPrefix(), clientv3.WithRev(next))
 	}
 	for responses := open(); ; {
 		response, isOpen := <-responses
@@ -144,9 +96,9 @@ func (w *workload) watch(c *client, number int) {
 			log.Fatalf("client %d: the watch has ended: %v", number, err)
 		}
 		for _, e := range response.Events {
-			received := event{change{string(e.Kv.Key), e.Type == mvccpb.DELETE, e.Kv.Lease, toRegister(e.Kv)}, Now()}
-			w.record(func(h *history) { h.Watches[number] = append(h.Watches[number], received) })
-			if next = e.Kv.ModRevision + 1; received.Key == lastKey {
+			received := Event{Change: ToChange(e), Received: Now()}
+			w.record(func(h *History) { h.Watches[number] = append(h.Watches[number], received) })
+			if next = e.Kv.ModRevision + 1; received.Key == LastKey {
 				return
 			}
 		}
@@ -156,7 +108,7 @@ func (w *workload) watch(c *client, number int) {
 // watchedRevision returns a revision that all watches have received.
 func (w *workload) watchedRevision() int64 {
 	var revisions []int64
-	w.record(func(h *history) {
+	w.record(func(h *History) {
 		for _, events := range h.Watches {
 			revisions = append(revisions, h.First-1)
 			if len(events) > 0 {
@@ -170,7 +122,7 @@ func (w *workload) watchedRevision() int64 {
 // useLeases puts a key with a new lease, renews it for a lifetime, and then revokes it or lets it expire.
 func (w *workload) useLeases(c *client, lifetime func() time.Duration) {
 	w.repeat(PollInterval, func() {
-		l := lease{Renewed: Now(), Revoked: never, Missed: never}
+		l := Lease{TTL: leaseTTL, Renewed: Now(), Revoked: Never, Missed: Never}
 		grant, err := Request(func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
 			return c.Grant(ctx, int64(leaseTTL.Seconds()))
 		})
@@ -195,7 +147,7 @@ func (w *workload) useLeases(c *client, lifetime func() time.Duration) {
 			l.Revoked = Now()
 			Request(func(ctx context.Context) (any, error) { return c.Revoke(ctx, grant.ID) })
 		}
-		w.record(func(h *history) { h.Leases = append(h.Leases, l) })
+		w.record(func(h *History) { h.Leases = append(h.Leases, l) })
 	})
 }
 
@@ -207,7 +159,7 @@ func (w *workload) useLock(c *client, name string, duration time.Duration) {
 			return c.Grant(ctx, sessionTTL)
 		})
 		session := Must(concurrency.NewSession(c.Client, concurrency.WithLease(grant.ID)))
-		for w.holdLock(c, concurrency.NewMutex(session, appPrefix+name), name, duration) == nil {
+		for w.holdLock(c, concurrency.NewMutex(session, AppPrefix+name), name, duration) == nil {
 		}
 		if session.Ctx().Err() != nil {
 			log.Fatalf("the session %x has ended", grant.ID)
@@ -228,7 +180,7 @@ func (w *workload) holdLock(c *client, mutex *concurrency.Mutex, name string, du
 	} else if err != nil {
 		return err
 	}
-	held := hold{Lock: name, From: Now()}
+	held := Hold{Lock: name, From: Now()}
 	w.sleep(duration)
 	owner := Retry("the owner of a lock", func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		// A transaction without operations would be a serializable read.
@@ -238,7 +190,7 @@ func (w *workload) holdLock(c *client, mutex *concurrency.Mutex, name string, du
 		log.Fatalf("%s was deleted while it held the lock, before revision %d", mutex.Key(), owner.Header.Revision)
 	}
 	held.To = Now()
-	w.record(func(h *history) { h.Holds = append(h.Holds, held) })
+	w.record(func(h *History) { h.Holds = append(h.Holds, held) })
 	_, err := Request(func(ctx context.Context) (any, error) { return nil, mutex.Unlock(ctx) })
 	return err
 }

@@ -1,4 +1,5 @@
-package main
+// Package history checks what clients have seen: operations on a few keys, events, leases and locks.
+package history
 
 import (
 	"cmp"
@@ -6,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"sort"
 	"strings"
 	"time"
 
@@ -15,35 +17,35 @@ import (
 )
 
 const (
-	registerCount = 4
-	never         = time.Duration(math.MaxInt64 / 2)
+	RegisterCount = 4
+	Never         = time.Duration(math.MaxInt64 / 2)
 
-	kindGet          = "get"
-	kindPut          = "put"
-	kindSwap         = "compare-and-swap"
-	kindPutAndDelete = "put and delete"
+	KindGet          = "get"
+	KindPut          = "put"
+	KindSwap         = "compare-and-swap"
+	KindPutAndDelete = "put and delete"
 )
 
-// history is what the clients have seen. Its times count from the start of the program.
-type history struct {
-	// From this revision on, all writes are below appPrefix.
+// History is what the clients have seen. Its times count from the start of the program.
+type History struct {
+	// From this revision on, all writes are below AppPrefix.
 	First int64
 	// etcd's revision after the cut-over.
 	Cutover    int64
-	Operations []operation
+	Operations []Operation
 	// By client.
-	Watches [][]event
-	Leases  []lease
-	Holds   []hold
+	Watches [][]Event
+	Leases  []Lease
+	Holds   []Hold
 }
 
-// register is the zero value if its key does not exist.
-type register struct {
+// Register is the zero value if its key does not exist.
+type Register struct {
 	Value                                string
 	CreateRevision, ModRevision, Version int64
 }
 
-type operation struct {
+type Operation struct {
 	Client       int
 	IsAtHoldfast bool
 	Call, Return time.Duration
@@ -51,7 +53,7 @@ type operation struct {
 	Key          int
 	// Unique, so that an event names its write.
 	Value string
-	// The ModRevision that kindSwap requires.
+	// The ModRevision that KindSwap requires.
 	Expected int64
 	// With an error the outcome is unknown, unless etcd's fence has rejected it.
 	Error    string
@@ -60,38 +62,42 @@ type operation struct {
 	Revision   int64
 	HasWritten bool
 	// By key, before the operation's own write.
-	Seen map[int]register
+	Seen map[int]Register
 }
 
-// nextKey is the one that kindPutAndDelete deletes.
-func (op *operation) nextKey() int { return (op.Key + 1) % registerCount }
+// nextKey is the one that KindPutAndDelete deletes.
+func (op *Operation) nextKey() int { return (op.Key + 1) % RegisterCount }
 
-type change struct {
+type Change struct {
 	Key        string
 	IsDeletion bool
 	Lease      int64
-	register
+	Register
 }
 
-type event struct {
-	change
+type Event struct {
+	Change
 	Received time.Duration
 }
 
-type lease struct {
+type Lease struct {
 	Key string
+	// For a key that several leases use in turn: the revision that has created it for this one.
+	Revision int64
+	TTL      time.Duration
 	// When the grant returned, and when the last successful renewal was sent.
 	Granted, Renewed time.Duration
-	// When its client sent a revocation, and when it got "lease not found". Or never.
+	// When its client sent a revocation, and when it got "lease not found". Or Never.
 	Revoked, Missed time.Duration
 }
 
-type hold struct {
+type Hold struct {
 	Lock     string
 	From, To time.Duration
 }
 
-func (h *history) check() error {
+// Check returns what is wrong with the history, if anything.
+func (h *History) Check() error {
 	if err := h.checkWatches(); err != nil {
 		return err
 	}
@@ -105,7 +111,7 @@ func (h *history) check() error {
 }
 
 // checkWatches requires that all watches have the same events: those of each revision, once.
-func (h *history) checkWatches() error {
+func (h *History) checkWatches() error {
 	for client, events := range h.Watches {
 		revision, keys := h.First-1, []string{}
 		for i, e := range events {
@@ -116,8 +122,8 @@ func (h *history) checkWatches() error {
 				return fmt.Errorf("event missing or repeated: client %d has %+v after revision %d", client, e, revision)
 			}
 			keys = append(keys, e.Key)
-			// Both end with their only event of lastKey, so they differ before one of them ends.
-			if other := h.Watches[0][i]; e.change != other.change {
+			// Both end with their only event of LastKey, so they differ before one of them ends.
+			if other := h.Watches[0][i]; e.Change != other.Change {
 				return fmt.Errorf("watches differ: client %d has %+v, client 0 has %+v", client, e, other)
 			}
 		}
@@ -126,12 +132,12 @@ func (h *history) checkWatches() error {
 }
 
 // checkOperations matches writes with their events, which also decide the unknown outcomes, and then linearizes.
-func (h *history) checkOperations(events []event) error {
-	puts := map[string]event{}
+func (h *History) checkOperations(events []Event) error {
+	puts := map[string]Event{}
 	for _, e := range events {
 		if _, isRepeated := puts[e.Value]; isRepeated {
 			return fmt.Errorf("write applied twice: %+v", e)
-		} else if strings.HasPrefix(e.Key, registerPrefix) && !e.IsDeletion {
+		} else if strings.HasPrefix(e.Key, RegisterPrefix) && !e.IsDeletion {
 			puts[e.Value] = e
 		}
 	}
@@ -153,7 +159,7 @@ func (h *history) checkOperations(events []event) error {
 	}
 	model := porcupine.Model{
 		Init: func() any { return store{} },
-		Step: func(state, op, _ any) (bool, any) { return state.(store).apply(op.(operation)) },
+		Step: func(state, op, _ any) (bool, any) { return state.(store).apply(op.(Operation)) },
 	}
 	switch porcupine.CheckOperationsTimeout(model, answered, StepTimeout) {
 	case porcupine.Ok:
@@ -167,41 +173,42 @@ func (h *history) checkOperations(events []event) error {
 // store is the model. Its revision has gaps, because locks and leases also write.
 type store struct {
 	revision  int64
-	registers [registerCount]register
+	registers [RegisterCount]Register
 }
 
-func (s store) apply(op operation) (bool, store) {
+func (s store) apply(op Operation) (bool, store) {
 	old := s.registers[op.Key]
 	isValid := op.Revision > s.revision || op.Revision == s.revision && !op.HasWritten
-	isValid = isValid && (op.Kind != kindSwap || op.HasWritten == (old.ModRevision == op.Expected))
+	isValid = isValid && (op.Kind != KindSwap || op.HasWritten == (old.ModRevision == op.Expected))
 	for key, seen := range op.Seen {
 		isValid = isValid && seen == s.registers[key]
 	}
 	s.revision = op.Revision
 	if op.HasWritten {
-		s.registers[op.Key] = register{op.Value, cmp.Or(old.CreateRevision, op.Revision), op.Revision, old.Version + 1}
+		s.registers[op.Key] = Register{op.Value, cmp.Or(old.CreateRevision, op.Revision), op.Revision, old.Version + 1}
 	}
-	if op.Kind == kindPutAndDelete {
-		s.registers[op.nextKey()] = register{}
+	if op.Kind == KindPutAndDelete {
+		s.registers[op.nextKey()] = Register{}
 	}
 	return isValid, s
 }
 
 // checkLeases requires that each lease has lasted for its TTL after its last renewal, or until it was revoked.
-func (h *history) checkLeases(events []event) error {
+func (h *History) checkLeases(events []Event) error {
 	for _, l := range h.Leases {
 		end := l.Missed
-		if i := slices.IndexFunc(events, func(e event) bool { return e.IsDeletion && e.Key == l.Key }); i >= 0 {
-			end = min(end, events[i].Received)
+		later := events[sort.Search(len(events), func(i int) bool { return events[i].ModRevision > l.Revision }):]
+		if i := slices.IndexFunc(later, func(e Event) bool { return e.IsDeletion && e.Key == l.Key }); i >= 0 {
+			end = min(end, later[i].Received)
 		}
-		if end < min(l.Renewed+leaseTTL, l.Revoked) {
+		if end < min(l.Renewed+l.TTL, l.Revoked) {
 			return fmt.Errorf("lease expired early: at %v: %+v", end, l)
 		}
 	}
 	return nil
 }
 
-func (h *history) checkLocks() error {
+func (h *History) checkLocks() error {
 	for i, one := range h.Holds {
 		for _, other := range h.Holds[:i] {
 			if one.Lock == other.Lock && one.From < other.To && other.From < one.To {
