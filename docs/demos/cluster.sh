@@ -21,7 +21,7 @@ done
 folder=$(mktemp -d "${TMPDIR:-/tmp}/holdfast-demo.XXXXXX")
 # By the number of the node. `start_cluster` fills them.
 pids=() client_urls=() peer_urls=() commands=()
-launchers=()
+launchers=() agent_pids=()
 
 # A script may replace this, to end processes that are not in `pids`.
 end_others() { :; }
@@ -30,6 +30,7 @@ end_others() { :; }
 clean_up() {
     local status=$?
     end_others
+    kill_and_wait "${agent_pids[@]}"
     # The nodes first, so that their launcher collects their exit status.
     kill_and_wait "${pids[@]}"
     kill_and_wait "${launchers[@]}"
@@ -123,10 +124,22 @@ restart_node() { # <number>
     disown
 }
 
-http_status() { # <number> <path>
+# Starts an agent for the first three nodes, sets `agent_url`, and waits until it is ready.
+start_agent() {
+    find_ports $((${#ports[@]} + 1))
+    agent_url=http://127.0.0.1:${ports[-1]}
+    "$serve" agent --endpoints "$(urls_without none)" --listen-client-urls "$agent_url" >>"$folder/agent.log" 2>&1 &
+    agent_pids+=($!)
+    disown
+    wait_until "ready agent" is_ready "$agent_url"
+}
+
+is_ready() { [ "$(http_status "$1" /readyz)" = 200 ]; } # <URL>
+
+http_status() { # <URL> <path>
     local status=""
     {
-        exec 3<>"/dev/tcp/127.0.0.1/${client_urls[$1]##*:}" || return 0
+        exec 3<>"/dev/tcp/127.0.0.1/${1##*:}" || return 0
         printf 'GET %s HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n' "$2" >&3
         read -r -t 5 _ status _ <&3 || true
         exec 3>&-

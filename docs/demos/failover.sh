@@ -1,17 +1,21 @@
 #!/usr/bin/env bash
-# Starts three nodes in three zones on this machine, kills the leader, and checks that no write is lost.
-# cluster.sh has the variables.
+# Starts three nodes in three zones on this machine, kills the leader, freezes the next, and checks that no write is
+# lost. cluster.sh has the variables.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=docs/demos/cluster.sh
 . docs/demos/cluster.sh
 
-readonly keys_before=30 keys_after=30
+readonly keys_before=30 keys_after=30 keys_frozen=10
+readonly keys=$((keys_before + keys_after + keys_frozen))
+# The number of a node that does not answer.
+frozen=none
 
 # The fifth field of `endpoint status` shows whether the node leads, as in etcdctl.
 leader() {
     local i line
     for i in 0 1 2; do
+        [ "$i" != "$frozen" ] || continue
         line=$("$ctl" --endpoints "$(client_url "$i")" endpoint status 2>/dev/null) || continue
         [ "$(cut -d, -f5 <<<"$line" | tr -d ' ')" = true ] && { echo "$i"; return; }
     done
@@ -26,8 +30,6 @@ wait_leader() {
     done
     echo "$found"
 }
-
-is_ready() { [ "$(http_status "$1" /readyz)" = 200 ]; } # <number>
 
 put_all() { # <first> <last> <endpoints>
     local n
@@ -118,13 +120,28 @@ info "All $((keys_before + keys_after)) acknowledged writes have the right value
 
 step "7. ${names[lead]} restarts with its old data"
 restart_node "$lead"
-wait_until "readiness of ${names[lead]}" is_ready "$lead"
+wait_until "readiness of ${names[lead]}" is_ready "$(client_url "$lead")"
 info "It is ready again (pid ${pids[lead]}) and fetches the missing writes."
 
-step "8. Comparing the three replicas: hash of all keys, values and revisions"
+start_agent
+frozen=$(wait_leader)
+step "8. Freezing the leader, whose connections stay open: kill -STOP ${pids[frozen]} (${names[frozen]})"
+info "These writes go through an agent at $agent_url, as those of any etcd client can."
+frozen_ms=$(now_ms)
+kill -STOP "${pids[frozen]}"
+put_all $((keys - keys_frozen + 1)) $((keys - keys_frozen + 1)) "$agent_url"
+stall_ms=$(($(now_ms) - frozen_ms))
+info "The first write after the freeze was acknowledged $stall_ms ms later."
+put_all $((keys - keys_frozen + 2)) "$keys" "$agent_url"
+info "Written: demo/$((keys - keys_frozen + 1)) to demo/$keys. ${names[$(wait_leader)]} leads now."
+kill -CONT "${pids[frozen]}"
+wait_until "readiness of ${names[frozen]}" is_ready "$(client_url "$frozen")"
+info "${names[frozen]} runs again, and has rejoined."
+
+step "9. Comparing the three replicas: hash of all keys, values and revisions"
 wait_equal_hashes
-check_all $((keys_before + keys_after)) "$(client_url "$lead")"
+check_all "$keys" "$(client_url "$lead")"
 info "All are equal, and the restarted node has every key."
 topology
 
-step "Done: the leader was killed, writes succeeded again after $outage_ms ms, and no acknowledged write was lost."
+step "Done: writes resumed $outage_ms ms after the kill and $stall_ms ms after the freeze. No acknowledged write was lost."

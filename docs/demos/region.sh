@@ -17,7 +17,10 @@ prints() { [[ $(control "${@:2}") = *"$1"* ]]; } # <text> <region> <words>...
 has_value() { prints "$3" "$1" get "$2" --consistency s; } # <region> <key> <value>
 
 show_probes() {
-    info "GET /primary, for a load balancer: east $(http_status 0 /primary), west $(http_status 3 /primary)"
+    local east_status west_status
+    east_status=$(http_status "$(client_url 0)" /primary)
+    west_status=$(http_status "$(client_url 3)" /primary)
+    info "GET /primary, for a load balancer: east $east_status, west $west_status"
 }
 
 step "Three nodes in the east archive to a directory"

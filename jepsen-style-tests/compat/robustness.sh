@@ -3,6 +3,7 @@
 #
 #   BIN=target/debug  directory with `holdfast` and `holdfastctl`
 #   ROUNDS=5          of each scenario; the five traffic profiles take turns
+#   AGENT=1           the clients reach Holdfast through `holdfast agent`
 #   TEST=             only these scenarios, separated by spaces:
 #                       faults      kills, pauses, partitions and restarts in one cluster
 #                       switchover  planned switches between two clusters, during such faults

@@ -9,6 +9,7 @@
 #   HOLDFAST_BIN=target/debug/holdfast     the server
 #   COMPAT_DIR=target/compat               folder for packages, sources and logs; kept for the next run
 #   COMPAT_SERVERS="etcd newest holdfast"  the servers to test
+#   AGENT=1                                `clientv3`: clients that name no single member use `holdfast agent`
 #   COMPAT_LIMIT_S=900                     timeout of each suite, in seconds
 #
 # The suites use the ports from 2379 on, and one of them pauses every process with the name pifpaf1. Where possible

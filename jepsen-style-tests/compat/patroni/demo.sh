@@ -4,6 +4,7 @@
 # row is lost and that two nodes never accept writes at once. Takes about three minutes; see README.md.
 #
 #   BIN=target/debug   folder with `holdfast` and `holdfastctl` (default: target/debug)
+#   AGENT=1            each host uses its own `holdfast agent`; the primary must also outlast faults of Holdfast nodes
 #   KEEP=1             keep the data folder and the logs
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -12,6 +13,8 @@ cd "$here/../../.."
 . .ci/skips.sh
 
 readonly pg_names=(alpha beta)
+# In the log of Patroni.
+readonly trouble='ERROR|[Dd]emot'
 
 [ "$(id -u)" = 0 ] ||
     skip_rest "PostgreSQL must not run as root, and this script starts it as the user postgres: run it as root"
@@ -69,13 +72,18 @@ pg_port() { echo "${ports[$1 + 2]}"; }
 
 configure() { # <number>
     local name=${pg_names[$1]}
+    local hosts="${client_urls[0]#http://}, ${client_urls[1]#http://}, ${client_urls[2]#http://}"
+    if [ "${AGENT:-}" = 1 ]; then
+        start_agent
+        hosts=${agent_url#http://}
+    fi
     mkdir -p "$folder/$name"
     cat >"$folder/$name/patroni.yml" <<YAML
 scope: demo
 name: $name
 restapi: { listen: "127.0.0.1:$(rest_port "$1")", connect_address: "127.0.0.1:$(rest_port "$1")" }
 etcd3:
-  hosts: ["${client_urls[0]#http://}", "${client_urls[1]#http://}", "${client_urls[2]#http://}"]
+  hosts: [$hosts]
 bootstrap:
   dcs:
     ttl: 20
@@ -121,6 +129,21 @@ holdfast_leader() {
     done
 }
 
+# For longer than the TTL of Patroni's leader key.
+primary_outlasts() { # <signal> <number of a Holdfast node>
+    local until=$((SECONDS + 25)) lines
+    lines=$(cat "$folder"/{alpha,beta}.log | grep -cE "$trouble" || true)
+    kill "-$1" "${pids[$2]}"
+    while [ "$SECONDS" -lt "$until" ]; do
+        is_primary 0 || fail "alpha has stopped being the primary"
+        sleep 1
+    done
+    [ "$(cat "$folder"/{alpha,beta}.log | grep -cE "$trouble")" = "$lines" ] || fail "Patroni has logged an error"
+    if [ "$1" = STOP ]; then kill -CONT "${pids[$2]}"; else restart_node "$2"; fi
+    wait_until "readiness of ${names[$2]}" is_ready "$(client_url "$2")"
+    info "SIG$1 to ${names[$2]}: alpha is still the primary, and Patroni has logged no error"
+}
+
 step "Patroni, from PyPI"
 venv=${PATRONI_VENV:-$folder/venv}
 if [ ! -x "$venv/bin/patroni" ]; then
@@ -148,6 +171,13 @@ PGPASSWORD=postgres "$pg_bin/psql" -qh 127.0.0.1 -p "$(pg_port 0)" -U postgres \
     "alpha=$(pg_port 0)" "beta=$(pg_port 1)" >"$folder/writer.log" 2>&1 &
 writer_pid=$!
 sleep 3
+
+if [ "${AGENT:-}" = 1 ]; then
+    step "The Holdfast leader is frozen, then a follower; then the leader is killed"
+    primary_outlasts STOP "$(holdfast_leader)"
+    primary_outlasts STOP $((($(holdfast_leader) + 1) % 3))
+    primary_outlasts KILL "$(holdfast_leader)"
+fi
 
 step "Switchover"
 "$venv/bin/patronictl" -c "$folder/alpha/patroni.yml" switchover demo --leader alpha --candidate beta --force >"$folder/switchover.log" 2>&1 ||

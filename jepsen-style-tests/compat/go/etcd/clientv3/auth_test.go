@@ -43,7 +43,7 @@ func TestAuth(t *testing.T) {
 
 	root, ben := cluster.client(as("root", "secret of root")), cluster.client(as("ben", "secret of ben"))
 	// A new watch logs in again, and another member of etcd may not have its token yet.
-	ann := cluster.client(as("ann", "secret of ann"), at(cluster.Endpoints[0]))
+	ann := cluster.client(as("ann", "secret of ann"), at(cluster.ClientEndpoints()[0]))
 	a.to("ben puts")(ben.Put(ctx, "a/1", "v"))
 	a.to("ben puts elsewhere")(ben.Put(ctx, "b", "v"))
 	a.to("ann gets")(ann.Get(ctx, "a/", clientv3.WithPrefix()))
@@ -66,7 +66,7 @@ func TestAuth(t *testing.T) {
 	a.log("ann watches elsewhere:")
 	a.end(ann.Watch(ctx, "b"))
 
-	_, err = clientv3.New(clientv3.Config{Endpoints: cluster.Endpoints, Username: "ann", Password: "wrong",
+	_, err = clientv3.New(clientv3.Config{Endpoints: cluster.ClientEndpoints(), Username: "ann", Password: "wrong",
 		DialTimeout: 5 * time.Second})
 	a.done("a wrong password", err)
 	a.describe(ctx, root)

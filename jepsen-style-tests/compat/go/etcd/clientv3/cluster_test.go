@@ -37,6 +37,9 @@ func startCluster(t testing.TB, size int, secure *security, flags ...string) *cl
 	}
 	c.Cluster = harness.NewTestCluster(t, scheme, size)
 	c.Start("etcd", append([]string{"--watch-progress-notify-interval", "1s"}, flags...)...)
+	if secure != nil && c.UsesAgent() {
+		t.Skip("an agent cannot pass on the certificates of its clients")
+	}
 	client := c.client()
 	c.awaitLeader(client)
 	c.awaitPublished(client)
@@ -63,10 +66,11 @@ func (c *cluster) awaitPublished(client *clientv3.Client) {
 	}
 }
 
-// client connects to the members named by change, or else to all, and is closed when the test ends.
+// client connects to the members named by change, or else to all or their agent, and is closed when the test ends.
 func (c *cluster) client(change ...func(*clientv3.Config)) *clientv3.Client {
 	c.t.Helper()
-	config := clientv3.Config{Endpoints: c.Endpoints, DialTimeout: 10 * time.Second, TLS: c.tls, Logger: zap.NewNop()}
+	config := clientv3.Config{DialTimeout: 10 * time.Second, TLS: c.tls, Logger: zap.NewNop()}
+	config.Endpoints = c.ClientEndpoints()
 	for _, change := range change {
 		change(&config)
 	}

@@ -122,7 +122,7 @@ func TestTxn(t *testing.T) {
 func TestKubernetes(t *testing.T) {
 	cluster := startCluster(t, 3, nil)
 	a, ctx := record(t)
-	c := must(kubernetes.New(clientv3.Config{Endpoints: cluster.Endpoints}))
+	c := must(kubernetes.New(clientv3.Config{Endpoints: cluster.ClientEndpoints()}))
 	defer c.Close()
 	put := func(name string, expected int64) {
 		answer, err := c.Kubernetes.OptimisticPut(ctx, "/registry/"+name, []byte("v"), expected,

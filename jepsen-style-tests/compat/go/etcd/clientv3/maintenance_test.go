@@ -25,7 +25,7 @@ func TestMaintenance(t *testing.T) {
 		status.RaftAppliedIndex > 0 && status.RaftAppliedIndex <= status.RaftIndex)
 
 	hashes := map[uint32]bool{}
-	for _, endpoint := range c.Endpoints() {
+	for _, endpoint := range cluster.Endpoints {
 		hash := must(c.HashKV(ctx, endpoint, 8))
 		a.log("hash at %s, compacted %d", a.relative(hash.HashRevision), hash.CompactRevision)
 		hashes[hash.Hash] = true
@@ -88,7 +88,7 @@ func TestMembers(t *testing.T) {
 func TestVersion(t *testing.T) {
 	cluster := startCluster(t, 1, nil)
 	a, _ := record(t)
-	client, err := clientv3.New(clientv3.Config{Endpoints: cluster.Endpoints, RejectOldCluster: true})
+	client, err := clientv3.New(clientv3.Config{Endpoints: cluster.ClientEndpoints(), RejectOldCluster: true})
 	a.done("connect", err)
 	if err == nil {
 		_ = client.Close()

@@ -53,7 +53,7 @@ func StartProcess(program, logFile string, arguments ...string) (*exec.Cmd, erro
 	return command, command.Start()
 }
 
-// Member is a process of etcd or Holdfast.
+// Member is a process of etcd or Holdfast, or an agent.
 type Member struct {
 	Name, DataDir, Endpoint string
 	// Equal, unless a proxy is in between.
@@ -123,14 +123,20 @@ type Cluster struct {
 	// The members wait for `holdfastctl init`.
 	NeedsInit bool
 	// Set by the caller.
-	Root           *clientv3.Client
+	Root *clientv3.Client
+	// For each agent, if the members have TLS.
+	AgentFlags []string
+	agents     []*Member
+	// What ClientEndpoints has returned for each list of members.
+	agentEndpoints map[string]string
+	isolated       atomic.Pointer[Member]
 	folder, scheme string
 	isInTest       bool
 }
 
 // NewCluster chooses addresses, and starts nothing. The scheme is that of the client URLs.
 func NewCluster(folder, name, scheme string, size int) *Cluster {
-	c := &Cluster{Name: name, folder: folder, scheme: scheme}
+	c := &Cluster{Name: name, folder: folder, scheme: scheme, agentEndpoints: map[string]string{}}
 	for range size {
 		c.NewMember()
 	}
@@ -152,7 +158,8 @@ func NewTestCluster(t Test, scheme string, size int) *Cluster {
 	c.isInTest = true
 	t.Cleanup(func() {
 		c.Kill()
-		for _, m := range c.Members {
+		c.KillAgents()
+		for _, m := range slices.Concat(c.Members, c.agents) {
 			if text, err := os.ReadFile(m.logFile()); err == nil && t.Failed() {
 				lines := strings.Split(strings.TrimSpace(string(text)), "\n")
 				t.Logf("end of the log of %s:\n%s", m.Name, strings.Join(lines[max(0, len(lines)-logLines):], "\n"))

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"hash/crc32"
 	"io/fs"
 	"log"
@@ -35,7 +36,11 @@ const (
 	commandCompact     = 4
 	commandLeaseGrant  = 5
 	commandLeaseRevoke = 6
+	commandIdempotency = 17
 	commandReplication = 26
+
+	idempotencyKey    = 1
+	idempotencyNumber = 2
 
 	replicationEpoch    = 1
 	replicationDemote   = 3
@@ -151,8 +156,19 @@ func decode[T any, P interface {
 }
 
 // toRequests keeps the commands of clients. The leases of the traffic are too long to expire.
+//
+// The agent repeats writes, and only the first with an idempotency key may be executed. If a member executed another
+// one too, the revisions in the history would not match these requests.
 func toRequests(commands []message) (requests []request) {
+	seen := map[string]bool{}
 	for _, command := range commands {
+		if idempotency := command.get(commandIdempotency); idempotency != nil {
+			key := fmt.Sprintf("%x/%d", idempotency.get(idempotencyKey), idempotency.number(idempotencyNumber))
+			if seen[key] {
+				continue
+			}
+			seen[key] = true
+		}
 		r := &pb.InternalRaftRequest{
 			Put:         decode[pb.PutRequest](command.get(commandPut)),
 			DeleteRange: decode[pb.DeleteRangeRequest](command.get(commandDeleteRange)),

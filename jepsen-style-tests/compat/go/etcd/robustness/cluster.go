@@ -6,14 +6,11 @@ import (
 	"fmt"
 	"log"
 	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -24,24 +21,11 @@ import (
 	. "holdfast/compat/etcd/harness"
 )
 
-// cluster has a proxy before each peer port, so that a member can be cut off from the others.
-type cluster struct {
-	*Cluster
-	isolated atomic.Pointer[Member]
-}
+type cluster struct{ *Cluster }
 
 func newCluster(name string) *cluster {
 	c := &cluster{Cluster: NewCluster(*folder, name, "http", 3)}
-	for _, callee := range c.Members {
-		callee.PeerURL = "http://" + NewProxy(RouteTo(callee.ListenPeerURL), func(connection net.Conn) Gate {
-			// Only when needed, because the search is slow.
-			caller := sync.OnceValue(func() *Member { return findCaller(connection, c.Members) })
-			return func() bool {
-				isolated := c.isolated.Load()
-				return isolated == nil || isolated != callee && isolated != caller()
-			}
-		}).Address
-	}
+	c.AddPeerProxies()
 	reconnect := backoff.Config{BaseDelay: PollInterval, Multiplier: 2, MaxDelay: time.Second}
 	option := grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: RequestTimeout})
 	c.Root = Must(clientv3.New(clientv3.Config{
@@ -49,33 +33,10 @@ func newCluster(name string) *cluster {
 	return c
 }
 
-// findCaller returns the member that has opened a connection, or nil. All members have the same IP address, so it
-// searches their descriptors for the socket.
-func findCaller(connection net.Conn, members []*Member) *Member {
-	hasPort := func(field string, address net.Addr) bool {
-		return strings.HasSuffix(field, fmt.Sprintf(":%04X", address.(*net.TCPAddr).Port))
-	}
-	var sockets []string
-	// The kernel may skip a line of the table while other sockets close.
-	for attempt := 0; attempt < 3 && sockets == nil; attempt++ {
-		for line := range strings.Lines(string(Must(os.ReadFile("/proc/net/tcp")))) {
-			columns := strings.Fields(line)
-			if hasPort(columns[1], connection.RemoteAddr()) && hasPort(columns[2], connection.LocalAddr()) {
-				sockets = append(sockets, "socket:["+columns[9]+"]")
-			}
-		}
-	}
-	for _, m := range members {
-		if m.Process() == nil {
-			continue
-		}
-		for _, descriptor := range Must(filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", m.Process().Pid))) {
-			if link, _ := os.Readlink(descriptor); slices.Contains(sockets, link) {
-				return m
-			}
-		}
-	}
-	return nil
+// clientEndpoint returns the URL of a member, or of the agent.
+func (c *cluster) clientEndpoint(member int) string {
+	endpoints := c.ClientEndpoints()
+	return endpoints[member%len(endpoints)]
 }
 
 // Idle watches get progress notifications, which the validator checks.

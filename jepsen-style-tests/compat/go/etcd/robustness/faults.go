@@ -1,8 +1,6 @@
 package main
 
 import (
-	"context"
-	"errors"
 	"log"
 	"math/rand/v2"
 	"sync"
@@ -53,21 +51,10 @@ func pause(c *cluster) {
 func isolate(c *cluster) {
 	victim := c.Victims()[0]
 	log.Println("isolating", victim.Name)
-	c.isolated.Store(victim)
-	Retry("a leader without "+victim.Name, func(ctx context.Context) (any, error) {
-		for _, m := range c.Members {
-			if m == victim {
-				continue
-			}
-			if status, err := c.Root.Status(ctx, m.Endpoint); err == nil && status.Leader == status.Header.MemberId {
-				return nil, nil
-			}
-		}
-		return nil, errors.New("no other member leads")
-	})
+	c.Isolate(victim)
 	sleepDuringFault()
 	log.Println("reconnecting", victim.Name)
-	c.isolated.Store(nil)
+	c.Reconnect()
 }
 
 // duringFault runs an action while one of the clusters has a fault, and returns when both have ended.

@@ -60,8 +60,8 @@ type workload struct {
 func startTraffic(p profile, c *cluster) *workload {
 	traffic.RequestTimeout, traffic.WatchTimeout = clientTimeout, clientTimeout
 	w := &workload{profile: p, stop: make(chan struct{}), lastRevision: make(chan int64, 1)}
-	for _, endpoint := range c.Endpoints {
-		front := NewProxy(RouteTo(endpoint), OpenGate)
+	for number := range c.Members {
+		front := NewProxy(RouteTo(c.clientEndpoint(number)), OpenGate)
 		w.proxies, w.endpoints = append(w.proxies, front), append(w.endpoints, "http://"+front.Address)
 	}
 	c.Leader()
@@ -90,7 +90,7 @@ func startTraffic(p profile, c *cluster) *workload {
 // moveClients leads one of the clients' endpoints to another cluster.
 func (w *workload) moveClients(endpoint int, target *cluster) {
 	log.Println("moving clients to", target.Members[endpoint].Name)
-	w.proxies[endpoint].MoveTo(target.Endpoints[endpoint])
+	w.proxies[endpoint].MoveTo(target.clientEndpoint(endpoint))
 }
 
 func (w *workload) startCompactions() {
