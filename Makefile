@@ -11,6 +11,7 @@
 #   N=100000             `differential`: number of requests; SEED and N of a report reproduce a difference
 #   MINUTES=5            `jepsen`: duration; SEED=1234 sets the first seed; JEPSEN='--nemesis kill,one-way' etc.
 #   MINUTES=20           `fuzz`: duration of each target; TARGET=request runs only that one
+#   AGENT=1              `clientv3`, `robustness`, `kubernetes`: the clients go through `holdfast agent`
 #   OBJECTS=50000        `kubernetes`: number of custom resources
 #   MINUTES=5            `corruption`: duration; SEED sets the first seed, JEPSEN='--damage block' the kind
 #   PODS=900             `kubernetes`: size of the deployment
@@ -53,7 +54,7 @@ help:
 ##@ Try it
 .PHONY: demo demo-restore demo-region demo-migrate
 
-demo: deps ## start three nodes in three zones, kill the leader, check that no write is lost
+demo: deps ## start three nodes in three zones, kill and freeze the leader, check that no write is lost
 	cargo build --profile $(PROFILE) $(programs)
 	@BIN=$(bins) KEEP=$(KEEP) docs/demos/failover.sh
 
@@ -121,7 +122,7 @@ console-test: deps console ## test the console in Chromium; screenshots go to ta
 	cd node/console && BIN=$(CURDIR)/$(bins) npm test
 
 ##@ Search for bugs
-.PHONY: sim sim-build mutants model fuzz jepsen corruption soak archive regions migrations
+.PHONY: sim sim-build mutants model fuzz jepsen corruption soak archive regions migrations applications
 
 # Seeds run in parallel; tests run one after another and print their output. The feature alone plants no bug.
 sim_test := $(sim_env) timeout --kill-after=10s 60m cargo test $(sim_profile) -p holdfast-jepsen --features mutants
@@ -180,6 +181,10 @@ regions: deps ## switch between two clusters under load, ROUNDS=50 times; needs 
 migrations: test-deps ## move from etcd 3.4 to 3.7 under load and kills, ROUNDS=30 times; TEST=measure times it; needs Go
 	cargo build --profile $(PROFILE) $(programs)
 	BIN=$(bins) jepsen-style-tests/compat/migrations.sh
+
+applications: deps ## run Go, Python and Node.js clients through the agent while members fail, ROUNDS=50 times
+	cargo build --profile $(PROFILE) $(programs)
+	BIN=$(bins) jepsen-style-tests/compat/applications.sh
 
 ##@ Compare with etcd
 .PHONY: peers differential clientv3 etcd-suites robustness kubernetes
