@@ -1,7 +1,7 @@
 """Writes under a lock, and shows that the cluster rejects the writes of a holder that has lost it.
 
     pip install -r requirements.txt
-    python fenced_lock.py 127.0.0.1:2379
+    python fenced_lock.py 127.0.0.1:23790
 """
 
 import asyncio
@@ -9,9 +9,10 @@ import sys
 
 import aetcd
 
-TTL_S = 10
+TTL_S = 30
 # The work must end within this time after it is cancelled.
 SHUTDOWN_S = 2
+RETRY_S = 0.5
 
 
 async def acquire(client):
@@ -24,12 +25,18 @@ async def while_held(lock, work):
     """Renews the lock while `work()` runs. Cancels the work before the lease can expire, or if the lock is lost."""
 
     async def renew():
-        sent = asyncio.get_running_loop().time()
-        if (await lock.lease.refresh()).TTL <= 0 or not await lock.is_acquired():
-            raise RuntimeError("lock lost")
-        return sent + TTL_S - SHUTDOWN_S
+        """Repeats a failed call, until the caller's timeout."""
+        while True:
+            sent = asyncio.get_running_loop().time()
+            try:
+                if (await lock.lease.refresh()).TTL <= 0 or not await lock.is_acquired():
+                    raise RuntimeError("lock lost")
+                return sent + TTL_S - SHUTDOWN_S
+            except aetcd.ClientError:
+                await asyncio.sleep(RETRY_S)
 
-    async with asyncio.timeout_at(await renew()) as safe_until, asyncio.TaskGroup() as tasks:
+    async with asyncio.timeout(TTL_S) as safe_until, asyncio.TaskGroup() as tasks:
+        safe_until.reschedule(await renew())
         task = tasks.create_task(work())
         while not (await asyncio.wait([task], timeout=TTL_S / 10))[0]:
             safe_until.reschedule(await renew())
@@ -62,4 +69,4 @@ async def main(endpoint):
 
 
 if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:2379"))
+    asyncio.run(main(sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:23790"))

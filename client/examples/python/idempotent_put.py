@@ -1,7 +1,7 @@
 """Repeats a put with an idempotency key and a priority, using the etcd client aetcd.
 
     pip install -r requirements.txt
-    python idempotent_put.py 127.0.0.1:2379
+    python idempotent_put.py 127.0.0.1:23790
 
 PRIORITY sets the priority of the read. The client `etcd3` has the same attribute `metadata`.
 """
@@ -44,4 +44,4 @@ async def main(endpoint):
 
 
 if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:2379"))
+    asyncio.run(main(sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:23790"))

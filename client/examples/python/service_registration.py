@@ -1,21 +1,30 @@
 """Registers a service under a lease, so that its key disappears when the process dies.
 
     pip install -r requirements.txt
-    python service_registration.py 127.0.0.1:2379
+    python service_registration.py 127.0.0.1:23790
 """
 
 import asyncio
 import sys
+import time
 
 import aetcd
 
-TTL_S = 10
+TTL_S = 30
+RETRY_S = 0.5
 
 
 async def keep_alive(lease):
-    """Renews the lease until it is lost or a renewal fails."""
-    while (await lease.refresh()).TTL > 0:
-        await asyncio.sleep(TTL_S / 3)
+    """Renews the lease, and repeats a renewal that fails. Returns when the lease is lost, or may be."""
+    expiry = time.monotonic() + TTL_S
+    while (sent := time.monotonic()) < expiry:
+        try:
+            if (await lease.refresh()).TTL <= 0:
+                return
+            expiry = sent + TTL_S
+            await asyncio.sleep(TTL_S / 3)
+        except aetcd.ClientError:
+            await asyncio.sleep(RETRY_S)
 
 
 async def main(endpoint):
@@ -44,4 +53,4 @@ async def main(endpoint):
 
 
 if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:2379"))
+    asyncio.run(main(sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:23790"))

@@ -1,7 +1,7 @@
 """Keeps a local copy of a prefix: reads it once, then applies every later change.
 
     pip install -r requirements.txt
-    python watch_prefix.py 127.0.0.1:2379
+    python watch_prefix.py 127.0.0.1:23790
 """
 
 import asyncio
@@ -37,4 +37,4 @@ async def main(endpoint):
 
 
 if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:2379"))
+    asyncio.run(main(sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:23790"))

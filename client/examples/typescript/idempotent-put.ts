@@ -1,7 +1,7 @@
 // Repeats a put with an idempotency key and a priority, using the etcd client etcd3.
 //
 //   npm install
-//   npm start -- 127.0.0.1:2379
+//   npm start -- 127.0.0.1:23790
 //
 // PRIORITY sets the priority of the read.
 
@@ -47,4 +47,4 @@ async function main(endpoints: string): Promise<void> {
   }
 }
 
-await main(process.argv[2] ?? '127.0.0.1:2379');
+await main(process.argv[2] ?? '127.0.0.1:23790');

@@ -1,6 +1,6 @@
 // Writes under a lock, and shows that the cluster rejects the writes of a holder that has lost it.
 //
-//	go run ./fenced_lock 127.0.0.1:2379
+//	go run ./fenced_lock 127.0.0.1:23790
 package main
 
 import (
@@ -20,7 +20,12 @@ func main() {
 	if len(os.Args) != 2 {
 		log.Fatal("usage: fenced_lock ENDPOINT,...")
 	}
-	client, err := clientv3.New(clientv3.Config{Endpoints: strings.Split(os.Args[1], ",")})
+	client, err := clientv3.New(clientv3.Config{
+		Endpoints: strings.Split(os.Args[1], ","),
+		// Without an agent, only pings make the client leave a frozen member.
+		DialKeepAliveTime:    10 * time.Second,
+		DialKeepAliveTimeout: 3 * time.Second,
+	})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -38,7 +43,7 @@ const shutdownTime = 2 * time.Second
 var errLockLost = errors.New("lock lost")
 
 func acquire(ctx context.Context, client *clientv3.Client) (*concurrency.Session, *concurrency.Mutex, error) {
-	session, err := concurrency.NewSession(client, concurrency.WithTTL(10), concurrency.WithContext(ctx))
+	session, err := concurrency.NewSession(client, concurrency.WithTTL(30), concurrency.WithContext(ctx))
 	if err != nil {
 		return nil, nil, err
 	}

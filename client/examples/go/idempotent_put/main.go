@@ -1,6 +1,6 @@
 // Repeats a put with an idempotency key, and shows that the cluster executes it once.
 //
-//	go run ./idempotent_put 127.0.0.1:2379
+//	go run ./idempotent_put 127.0.0.1:23790
 package main
 
 import (
@@ -21,7 +21,12 @@ func main() {
 	if len(os.Args) != 2 {
 		log.Fatal("usage: idempotent_put ENDPOINT,...")
 	}
-	client, err := clientv3.New(clientv3.Config{Endpoints: strings.Split(os.Args[1], ",")})
+	client, err := clientv3.New(clientv3.Config{
+		Endpoints: strings.Split(os.Args[1], ","),
+		// Without an agent, only pings make the client leave a frozen member.
+		DialKeepAliveTime:    10 * time.Second,
+		DialKeepAliveTimeout: 3 * time.Second,
+	})
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -1,6 +1,6 @@
 // Registers a service under a lease, so that its key disappears when the process dies.
 //
-//	go run ./service_registration 127.0.0.1:2379
+//	go run ./service_registration 127.0.0.1:23790
 package main
 
 import (
@@ -20,7 +20,12 @@ func main() {
 	if len(os.Args) != 2 {
 		log.Fatal("usage: service_registration ENDPOINT,...")
 	}
-	client, err := clientv3.New(clientv3.Config{Endpoints: strings.Split(os.Args[1], ",")})
+	client, err := clientv3.New(clientv3.Config{
+		Endpoints: strings.Split(os.Args[1], ","),
+		// Without an agent, only pings make the client leave a frozen member.
+		DialKeepAliveTime:    10 * time.Second,
+		DialKeepAliveTimeout: 3 * time.Second,
+	})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -34,7 +39,7 @@ func main() {
 
 func run(ctx context.Context, client *clientv3.Client) error {
 	// A session is a lease that is renewed in the background.
-	session, err := concurrency.NewSession(client, concurrency.WithTTL(10), concurrency.WithContext(ctx))
+	session, err := concurrency.NewSession(client, concurrency.WithTTL(30), concurrency.WithContext(ctx))
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,6 @@
 // Keeps a local copy of a prefix: reads it once, then applies every later change.
 //
-//	go run ./watch_prefix 127.0.0.1:2379
+//	go run ./watch_prefix 127.0.0.1:23790
 package main
 
 import (
@@ -18,7 +18,12 @@ func main() {
 	if len(os.Args) != 2 {
 		log.Fatal("usage: watch_prefix ENDPOINT,...")
 	}
-	client, err := clientv3.New(clientv3.Config{Endpoints: strings.Split(os.Args[1], ",")})
+	client, err := clientv3.New(clientv3.Config{
+		Endpoints: strings.Split(os.Args[1], ","),
+		// Without an agent, only pings make the client leave a frozen member.
+		DialKeepAliveTime:    10 * time.Second,
+		DialKeepAliveTimeout: 3 * time.Second,
+	})
 	if err != nil {
 		log.Fatal(err)
 	}
