@@ -38,7 +38,7 @@ programs := --workspace --bin holdfast --bin holdfastctl $(if $(filter dev,$(PRO
 # Simulator builds have their own target folder, so that both builds stay cached. Slightly optimized, because a seed
 # takes seconds of CPU otherwise, and with debug assertions, because they find bugs.
 sim_env := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR=target/sim
-sim_profile := $(foreach crate,base client jepsen node proto store,--config profile.dev.package.holdfast-$(crate).opt-level=1)
+sim_profile := $(foreach crate,agent base client jepsen node proto store,--config profile.dev.package.holdfast-$(crate).opt-level=1)
 sim_profile += --config profile.dev.package.validit.debug-assertions=true
 SEEDS ?= $(if $(filter command line environment,$(origin SEED)),1,50)
 SEED ?= 1

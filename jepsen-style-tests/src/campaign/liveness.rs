@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_base::rt;
+use holdfast_node::net;
 use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 
@@ -48,6 +49,20 @@ pub async fn wait_all_voting(testbed: &Arc<dyn Testbed>) -> Result<(), String> {
     Ok(())
 }
 
+/// Waits until each agent has acknowledged a write.
+pub async fn wait_agents(testbed: &Arc<dyn Testbed>) -> Result<(), String> {
+    let begun = rt::now();
+    for (agent, channel) in testbed.agents().into_iter().enumerate() {
+        while let Err(why) = write(testbed, channel.clone()).await {
+            if rt::elapsed_since(begun) > AGREEMENT_TIMEOUT {
+                return Err(format!("no write through agent{} within {AGREEMENT_TIMEOUT:?}: {why}", agent + 1));
+            }
+            rt::sleep(POLL_INTERVAL).await;
+        }
+    }
+    Ok(())
+}
+
 async fn poll_cluster(
     testbed: &Arc<dyn Testbed>,
     nodes: &[NodeIndex],
@@ -58,7 +73,7 @@ async fn poll_cluster(
     if leader.is_some_and(|leader| nodes.contains(&leader)) {
         // One after the other: if one write times out, the next would too.
         while let Some((node, last)) = without_write.first_mut() {
-            match write(testbed, *node).await {
+            match write(testbed, testbed.channel(*node)).await {
                 Ok(()) => drop(without_write.remove(0)),
                 Err(why) => {
                     *last = why;
@@ -73,13 +88,12 @@ async fn poll_cluster(
         }
     } else if leader.is_some() {
         // A leader detects a hung disk only when it writes.
-        let _requested = write(testbed, nodes[0]).await;
+        let _requested = write(testbed, testbed.channel(nodes[0])).await;
     }
     ClusterSample { after: Duration::ZERO, leader, without_write: without_write.clone(), states }
 }
 
-async fn write(testbed: &Arc<dyn Testbed>, node: NodeIndex) -> Result<(), String> {
-    let channel = testbed.channel(node);
+async fn write(testbed: &Arc<dyn Testbed>, channel: net::Channel) -> Result<(), String> {
     run_as_client(testbed, async move {
         let put = PutRequest { key: Bytes::from_static(PROBE_KEY), ..PutRequest::default() };
         match await_response(KvClient::new(channel).put(put)).await {

@@ -3,7 +3,7 @@
 //! ```text
 //!   safety    clients work while the planned faults start and end; members are sampled
 //!   liveness  all faults end except on a minority, which now fails permanently;
-//!             within a minute the other nodes have a leader, accept writes, and are equal
+//!             within a minute the other nodes have a leader, accept writes, and are equal; agents reach them
 //!   the end   everything is healed: members become equal, acknowledged writes are there, histories are checked
 //! ```
 //!
@@ -197,6 +197,9 @@ impl Run {
         match self.wait_equal(injector, core).await {
             Ok(took) => self.notes.push(format!("core alive after {:.1} s", took.as_secs_f64())),
             Err(what) => self.add_violation(Violation::of("liveness", what)),
+        }
+        if let Err(what) = liveness::wait_agents(&self.testbed).await {
+            self.add_violation(Violation::of("liveness", what));
         }
         self.check_stopped_nodes(injector);
     }

@@ -72,6 +72,11 @@ pub trait Testbed: Send + Sync {
     /// Uses the clients' link to this node, which faults can cut. Connects on first use, and reconnects.
     fn channel(&self, node: NodeIndex) -> net::Channel;
 
+    /// A channel to each agent that serves this cluster.
+    fn agents(&self) -> Vec<net::Channel> {
+        Vec::new()
+    }
+
     fn spawn(&self, task: BoxFuture<'static, ()>) -> rt::JoinHandle<()>;
 
     /// Adds a line to the testbed's log.

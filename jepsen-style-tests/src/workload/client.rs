@@ -1,4 +1,4 @@
-//! A client: its connections to the nodes, and its unique values.
+//! A client: its connections to nodes and agents, and its unique values.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -14,13 +14,22 @@ use crate::testbed::NodeIndex;
 const VALUES_EACH: u64 = 1_000_000;
 /// One in so many calls goes to any region, and not to the primary.
 const ANY_REGION_SPARSENESS: u64 = 3;
+/// Where there are agents, one in so many calls goes to a node.
+const DIRECT_CALL_SPARSENESS: u64 = 4;
 
-/// Sends one request at a time, each to any node.
+/// Where a client sends a call, by index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Server {
+    Node(NodeIndex),
+    Agent(usize),
+}
+
+/// Sends one request at a time, each to any node or agent.
 pub struct Client {
     pub process: Process,
     context: WorkloadContext,
-    /// By region and node.
-    channels: BTreeMap<(usize, NodeIndex), net::Channel>,
+    /// By region and server.
+    channels: BTreeMap<(usize, Server), net::Channel>,
     values: u64,
 }
 
@@ -30,24 +39,36 @@ impl Client {
         Self { process: Process(number), context: context.clone(), channels: BTreeMap::new(), values: 0 }
     }
 
-    pub fn channel(&mut self, region: usize, node: NodeIndex) -> net::Channel {
-        let connect = || (self.context.wrap_channel)(region, self.context.regions[region].channel(node));
-        self.channels.entry((region, node)).or_insert_with(connect).clone()
+    pub fn channel(&mut self, region: usize, server: Server) -> net::Channel {
+        let testbed = &self.context.regions[region];
+        let connect = || {
+            let channel = match server {
+                Server::Node(node) => testbed.channel(node),
+                Server::Agent(agent) => testbed.agents().swap_remove(agent),
+            };
+            (self.context.wrap_channel)(region, channel)
+        };
+        self.channels.entry((region, server)).or_insert_with(connect).clone()
     }
 
-    /// Region and node, even if that is down or disconnected. Mostly in the primary.
-    pub fn random_node(&self) -> (usize, NodeIndex) {
+    /// Region and server, even if that is down or disconnected. Mostly in the primary.
+    pub fn random_server(&self) -> (usize, Server) {
         let regions = &self.context.regions;
         // Calls before the end test that the other regions reject them; the final reads must succeed.
         let is_stray = regions.len() > 1 && !self.context.is_over() && self.below(ANY_REGION_SPARSENESS) == 0;
         let region = if is_stray { self.index(regions.len()) } else { self.context.primary.load(Ordering::Relaxed) };
-        (region, self.index(regions[region].nodes()))
+        // The final reads are the reference for what the agents have answered.
+        let agents = if self.context.is_over() { 0 } else { regions[region].agents().len() };
+        if agents > 0 && self.below(DIRECT_CALL_SPARSENESS) != 0 {
+            return (region, Server::Agent(self.index(agents)));
+        }
+        (region, Server::Node(self.index(regions[region].nodes())))
     }
 
-    /// To a [`Self::random_node`].
+    /// To a [`Self::random_server`].
     pub fn random_channel(&mut self) -> net::Channel {
-        let (region, node) = self.random_node();
-        self.channel(region, node)
+        let (region, server) = self.random_server();
+        self.channel(region, server)
     }
 
     /// Never returned again, to any client.

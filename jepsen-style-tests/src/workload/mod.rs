@@ -13,7 +13,7 @@
 //!   lock         a register under a lock: guarded writes lose nothing, plain ones may
 //! ```
 //!
-//! A workload uses only [`Testbed`]: it has channels to nodes, but no access to the nodes. Its clients run until
+//! A workload uses only [`Testbed`]: it has channels to nodes and agents, but no access to them. Its clients run until
 //! [`WorkloadContext::is_over`], and record requests and results in a [`Recorder`](crate::history::Recorder). An
 //! operation has failed if it certainly did not happen; after any other error its outcome is unknown (`rpc.rs`).
 //!
@@ -51,7 +51,7 @@ use crate::nemesis::FaultPlan;
 use crate::report::{Count, Timeline, Violation};
 use crate::testbed::Testbed;
 
-pub use client::Client;
+pub use client::{Client, Server};
 pub use lease::keep_alive;
 pub use rpc::{CALL_TIMEOUT, CallResult, await_response};
 

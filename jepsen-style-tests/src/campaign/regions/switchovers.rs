@@ -15,7 +15,7 @@ use holdfast_client::{Access, Limit, PermittedKeys, Tenant};
 use madsim::rand::{Rng as _, thread_rng};
 
 use super::operator::Operator;
-use super::{RegionRun, RegionsRun, draw_plans, run_campaign};
+use super::{FIRST, RegionRun, RegionsRun, draw_plans, run_campaign};
 use crate::nemesis::Scope;
 use crate::report::{Count, Report};
 use crate::testbed::sim::{ActiveMutant, CampaignResult, ClusterOptions, Region, Regions, archive, eventually};
@@ -49,6 +49,7 @@ pub fn switchovers(seed: u64, mutant: ActiveMutant) -> CampaignResult {
 
 async fn run_phases(mut run: RegionsRun<'_>, kind: WorkloadKind) -> Report {
     let (regions, context) = (run.regions, run.context.clone());
+    regions.start_agents(&regions.all(), &run.runs[FIRST.0].plan);
     let (workload, operator) = (kind.build(&context), Operator::new(regions, &context, None));
     let operators = async {
         match thread_rng().gen_range(0..4) {

@@ -21,7 +21,7 @@ use crate::checker::lost_writes::KeyChange;
 use crate::history::{Completion, OperationCounts};
 use crate::testbed::sim::Region;
 use crate::workload::wire::{bytes_of, operation, revision};
-use crate::workload::{CallResult, Client, await_response};
+use crate::workload::{CallResult, Client, Server, await_response};
 
 pub(super) const PASSWORD: &str = "secret";
 const LEASE_TTL_S: i64 = 2;
@@ -140,7 +140,7 @@ impl Writer {
 
     fn channel(&mut self) -> holdfast_node::net::Channel {
         let node = self.client.index(self.client.context().regions[self.region.0].nodes());
-        self.client.channel(self.region.0, node)
+        self.client.channel(self.region.0, Server::Node(node))
     }
 
     fn request<T>(&self, message: T) -> Request<T> {

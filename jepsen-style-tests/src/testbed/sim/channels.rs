@@ -1,10 +1,11 @@
-//! Channels that change the calls of a client.
+//! The channels of clients, and wrappers that change their calls.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_client::Login;
-use holdfast_node::net::Channel;
+use futures::future::BoxFuture;
+use holdfast_client::{Connector, Login};
+use holdfast_node::net::{self, Channel, Dialer};
 use holdfast_proto::etcdserverpb::AuthenticateRequest;
 use holdfast_proto::etcdserverpb::auth_client::AuthClient;
 use http::{HeaderValue, Request};
@@ -13,6 +14,16 @@ use parking_lot::Mutex;
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::{ServiceExt as _, service_fn};
+
+/// For the Rust client, whose endpoints are then client URLs.
+pub(super) struct UrlConnector;
+
+impl Connector for UrlConnector {
+    fn connect(&self, address: &str) -> BoxFuture<'static, Result<Channel, Status>> {
+        let url = address.to_owned();
+        Box::pin(async move { Ok(net::connect(&url, &Dialer::default()).expect("a well-formed address")) })
+    }
+}
 
 /// A login that all clients of a cluster share.
 pub(super) struct Session {

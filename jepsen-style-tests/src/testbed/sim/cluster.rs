@@ -81,7 +81,7 @@ impl MachineState {
 }
 
 /// Kills the process first, because madsim's restart alone leaves its ports bound.
-fn restart_process(machine: NodeId) {
+pub(super) fn restart_process(machine: NodeId) {
     Handle::current().kill(machine);
     Handle::current().restart(machine);
 }
@@ -244,7 +244,10 @@ impl SimCluster {
 
     /// For use on the client's machine. Has the login of [`Self::set_login`].
     pub fn channel_to(&self, index: NodeIndex) -> net::Channel {
-        let channel = self.region.channel(index);
+        self.with_login(self.region.channel(index))
+    }
+
+    pub(super) fn with_login(&self, channel: net::Channel) -> net::Channel {
         match self.session.lock().clone() {
             Some(session) => session.wrap(channel),
             None => channel,
@@ -404,6 +407,11 @@ impl SimCluster {
     /// All but the witnesses.
     pub fn data_nodes(&self) -> Vec<NodeIndex> {
         (0..self.len()).filter(|index| self.machine_state(*index).settings.lock().role != MemberRole::Witness).collect()
+    }
+
+    /// Of the data nodes.
+    pub fn client_urls(&self) -> Vec<String> {
+        self.data_nodes().into_iter().map(|node| self.region.client_url(node)).collect()
     }
 
     /// Waits until all data nodes run with the same history. Panics if a node stopped by itself.

@@ -6,12 +6,13 @@
 //!             n1 10.0.0.1  FaultyDisk  memory engine  clock   \
 //!             n2 10.0.0.2  FaultyDisk  memory engine  clock    }  real tonic, real protobuf, real openraft
 //!             n3 10.0.0.3  FaultyDisk  memory engine  clock   /
-//!             client 10.0.0.100
+//!             client 10.0.0.100, and in some runs agents 10.1.0.x
 //!   every log line and every step of the scenario -> Trace, with the simulated time
 //! ```
 //!
 //! The simulation is deterministic: equal seeds give byte-identical traces, in any process.
 
+mod agent;
 pub mod archive;
 pub mod channels;
 mod cluster;
@@ -30,6 +31,7 @@ mod settings;
 mod testbed;
 mod trace;
 
+pub use agent::SimAgent;
 pub use cluster::SimCluster;
 pub use cluster_options::{ClusterOptions, LOG_SLOTS};
 pub use object_store::{RequestCounts, StoreFaults};
@@ -165,6 +167,7 @@ impl ActiveMutant {
     #[cfg(feature = "mutants")]
     fn activate(self) {
         mutants::activate(self.0);
+        agent::connect_mutants();
     }
 
     #[cfg(feature = "mutants")]

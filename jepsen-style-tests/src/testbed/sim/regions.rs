@@ -12,17 +12,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, Either, join_all, select};
+use futures::future::{Either, join_all, select};
 use holdfast_base::rt;
-use holdfast_client::{Channel, Client, Connector, Login, Options};
-use holdfast_node::net::{self, Dialer};
+use holdfast_client::{Client, Login, Options};
 use holdfast_proto::peer::InitRequest;
 use holdfast_proto::peer::init_request::{Follow, Source};
 use holdfast_store::state;
 use holdfast_store::storage::View;
 use parking_lot::Mutex;
-use tonic::Status;
 
+use super::channels::UrlConnector;
 use super::cluster::build_client_machine;
 use super::object_store::ObjectStores;
 use super::{ClusterOptions, Region, SimCluster, SimTestbed, StoreFaults, Trace, archive, members};
@@ -44,15 +43,6 @@ pub struct Regions {
     /// The clusters that have followed another, or been followed. Only these are compared.
     replicated: Mutex<BTreeSet<Region>>,
     samples: Mutex<Vec<StateSample>>,
-}
-
-struct UrlConnector;
-
-impl Connector for UrlConnector {
-    fn connect(&self, address: &str) -> BoxFuture<'static, Result<Channel, Status>> {
-        let url = address.to_owned();
-        Box::pin(async move { Ok(net::connect(&url, &Dialer::default()).expect("a well-formed address")) })
-    }
 }
 
 impl Regions {
@@ -105,11 +95,15 @@ impl Regions {
 
     /// With the endpoints of all these regions.
     pub fn client(&self, regions: &[Region], login: Option<Login>) -> Client {
-        let urls = |region: &Region| {
-            self.cluster(*region).data_nodes().into_iter().map(|node| region.client_url(node)).collect::<Vec<_>>()
-        };
+        let urls = |region: &Region| self.cluster(*region).client_urls();
         let options = Options { login, ..Options::default() };
         Client::with_connector(regions.iter().flat_map(urls), options, Arc::new(UrlConnector)).expect("valid options")
+    }
+
+    /// In a part of the seeds, starts agents with the endpoints of all these regions.
+    pub fn start_agents(&self, regions: &[Region], plan: &FaultPlan) {
+        let testbeds: Vec<&SimTestbed> = regions.iter().map(|region| &*self.testbeds[region.0]).collect();
+        SimTestbed::start_agents(&testbeds, plan);
     }
 
     /// Creates an empty cluster, and waits until its archive can be followed.

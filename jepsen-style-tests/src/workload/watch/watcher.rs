@@ -19,9 +19,8 @@ use tonic::Streaming;
 
 use super::{NAME, Record, session};
 use crate::checker::watch::{Filter, KeyState, Message, PrevKvOption, SeenEvent, Session};
-use crate::testbed::NodeIndex;
 use crate::workload::wire::{key_of, revision, value_of};
-use crate::workload::{CALL_TIMEOUT, Client};
+use crate::workload::{CALL_TIMEOUT, Client, Server};
 
 /// With the same prefix and options.
 const SESSIONS_MAX: u64 = 6;
@@ -67,10 +66,10 @@ pub async fn run(mut client: Client, record: Arc<Mutex<Record>>) {
 
 /// For up to a few seconds. `None` if the watch was not created.
 async fn one_session(client: &mut Client, mut session: Session) -> Option<Session> {
-    let (region, node) = client.random_node();
-    let channel = client.channel(region, node);
+    let (region, server) = client.random_server();
+    let channel = client.channel(region, server);
     let mut open = rt::timeout(CALL_TIMEOUT, open(channel, &mut session)).await.ok()??;
-    session.name = format!("{} at {}", session.name, node_name(region, node));
+    session.name = format!("{} at {}", session.name, server_name(region, server));
     let until = rt::now() + Duration::from_millis(200 + client.below(4_000));
     while rt::now() < until && !client.context().is_over() {
         if client.below(4) == 0 {
@@ -159,8 +158,8 @@ fn state(kv: &mvccpb::KeyValue) -> Result<KeyState, String> {
 /// Reads all events from each member. All members are equal by then.
 pub async fn watch_full_history(mut client: Client, record: Arc<Mutex<Record>>) {
     for (region, testbed) in client.context().regions.clone().into_iter().enumerate() {
-        for node in testbed.data_members() {
-            let name = node_name(region, node);
+        for node in testbed.data_members().into_iter().map(Server::Node) {
+            let name = server_name(region, node);
             match all_of(client.channel(region, node), format!("all of {name}")).await {
                 Ok(session) => record.lock().last.push(session),
                 Err(what) => record.lock().errors.push(format!("{name}: history incomplete: {what}")),
@@ -169,8 +168,12 @@ pub async fn watch_full_history(mut client: Client, record: Arc<Mutex<Record>>) 
     }
 }
 
-fn node_name(region: usize, node: NodeIndex) -> String {
-    if region == 0 { format!("n{}", node + 1) } else { format!("n{} of region {region}", node + 1) }
+fn server_name(region: usize, server: Server) -> String {
+    match server {
+        Server::Agent(agent) => format!("agent{}", agent + 1),
+        Server::Node(node) if region == 0 => format!("n{}", node + 1),
+        Server::Node(node) => format!("n{} of region {region}", node + 1),
+    }
 }
 
 async fn all_of(channel: net::Channel, name: String) -> Result<Session, String> {

@@ -107,6 +107,7 @@ pub fn migration(seed: u64, mutant: ActiveMutant) -> CampaignResult {
             migration.enable_auth(regions).await.expect("the source has no faults yet");
         }
         migration.source.bytes_per_s_max = if setup.is_slow { SLOW_BYTES_PER_S } else { 0 };
+        regions.start_agents(&[TARGET], &plans[SOURCE.0]);
         run_with_observers(RegionsRun::new(regions, plans), &migration, setup).await
     })
 }

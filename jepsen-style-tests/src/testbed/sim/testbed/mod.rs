@@ -1,5 +1,6 @@
 //! The simulated cluster as a [`Testbed`]. Supports every fault.
 
+mod agents;
 mod membership;
 mod safety;
 mod truncation_crash;
@@ -21,7 +22,7 @@ use parking_lot::Mutex;
 
 use super::cluster::{SimCluster, state_hash};
 use super::trace::Trace;
-use super::{ClusterOptions, Region, archive, members};
+use super::{ClusterOptions, Region, SimAgent, archive, members};
 use crate::checker::durability::AcknowledgedWrites;
 use crate::checker::log_matching::Applied;
 use crate::checker::monotonic::{RaftRole, StatusSample};
@@ -67,6 +68,7 @@ struct State {
     /// They have the first indexes.
     initial_nodes: NodeIndex,
     truncation_crash: TruncationCrash,
+    agents: Vec<SimAgent>,
 }
 
 #[derive(Clone, Debug)]
@@ -117,6 +119,7 @@ impl SimTestbed {
         }
         let testbed = Self::new(cluster, plan, safety_checker);
         Self::observe_safety_events(std::slice::from_ref(&testbed));
+        Self::start_agents(&[&*testbed], plan);
         testbed
     }
 
@@ -137,6 +140,7 @@ impl SimTestbed {
             lost_member: None,
             initial_nodes: cluster.len(),
             truncation_crash: plan.truncation_crash,
+            agents: Vec::new(),
         };
         let testbed = Arc::new(Self { cluster, trace, safety_checker, truncations, state: Mutex::new(state) });
         madsim::task::spawn(truncation_crash::crash_on_truncation(Arc::downgrade(&testbed), cuts));
@@ -148,6 +152,7 @@ impl SimTestbed {
     }
 
     pub async fn end(&self) {
+        self.state.lock().agents.drain(..).for_each(|agent| agent.kill());
         self.cluster.end().await;
     }
 
@@ -238,18 +243,16 @@ impl SimTestbed {
 
     fn apply_link_faults(&self, state: &State) {
         let (links, net) = (state.active_faults.links(), NetSim::current());
-        let clients = self.cluster.client().id();
+        let agents = || state.agents.iter().map(SimAgent::machine_id);
         let ids: Vec<_> = (0..self.cluster.len()).map(|node| self.cluster.machine_id(node)).collect();
         for (from, id) in ids.iter().copied().enumerate() {
             for (to, other) in ids.iter().copied().enumerate().filter(|(to, _)| *to != from) {
                 if links.cut.contains(&(from, to)) { net.clog_link(id, other) } else { net.unclog_link(id, other) }
             }
-            if links.clients_cut.contains(&from) {
-                net.clog_link(id, clients);
-                net.clog_link(clients, id);
-            } else {
-                net.unclog_link(id, clients);
-                net.unclog_link(clients, id);
+            let is_cut = links.clients_cut.contains(&from);
+            let clients = agents().chain([self.cluster.client().id()]);
+            for (one, other) in clients.flat_map(|client| [(id, client), (client, id)]) {
+                if is_cut { net.clog_link(one, other) } else { net.unclog_link(one, other) }
             }
         }
         let link_faults = LinkFaults {
@@ -258,7 +261,7 @@ impl SimTestbed {
             duplicate_per_mille: links.duplicate_per_mille,
             reorder: links.reorder,
         };
-        net::set_link_faults(link_faults, ids.into_iter().collect());
+        net::set_link_faults(link_faults, ids.into_iter().chain(agents()).collect());
     }
 
     fn status_sample(&self, node: NodeIndex, run: u32) -> Option<StatusSample> {
@@ -394,6 +397,10 @@ impl Testbed for SimTestbed {
 
     fn channel(&self, node: NodeIndex) -> net::Channel {
         self.cluster.channel_to(node)
+    }
+
+    fn agents(&self) -> Vec<net::Channel> {
+        self.state.lock().agents.iter().map(|agent| self.cluster.with_login(agent.channel())).collect()
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) -> rt::JoinHandle<()> {
