@@ -33,7 +33,7 @@ use crate::campaign::{FAULTS, kind_of, plan_of};
 use crate::scenarios::archive::regions::{following, migration, promotion};
 use crate::scenarios::overload::{self, floods};
 use crate::scenarios::reads::{counts, follower};
-use crate::scenarios::{archive, corruption, disks, joining, leaders, watches};
+use crate::scenarios::{agent, archive, corruption, disks, joining, leaders, watches};
 use crate::{SCENARIO_TIMEOUT, number};
 
 const SEEDS_MAX: u64 = 300;
@@ -138,6 +138,9 @@ fn run_scenario(mutant: ActiveMutant, seed: u64) -> Option<sim::ScenarioRun> {
         "undone-fence-kept" => run!(migration::cutover::late_lifting),
         "copy-keeps-deleted-keys" => run!(migration::source::compacted_source),
         "source-not-probed" => run!(|trace| migration::source::restored_source(trace, 5)),
+        "agent-repeats-without-key" => run!(agent::calls::calls_survive_outages),
+        "agent-renews-for-dead-client" => run!(agent::leases::stopped_applications_lose_leases),
+        "agent-progress-overtakes-event" => run!(agent::watches::watches_survive_outages),
         _ => return None,
     })
 }

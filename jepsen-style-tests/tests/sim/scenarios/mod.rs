@@ -4,6 +4,7 @@ use holdfast_node::health::Topology;
 use holdfast_node::member::Deadline;
 use holdfast_node::node::Node;
 
+pub mod agent;
 pub mod archive;
 pub mod basic;
 pub mod bootstrap;
@@ -18,7 +19,6 @@ pub mod leaders;
 pub mod log_size;
 pub mod overload;
 pub(crate) mod reads;
-pub mod replacement;
 pub mod snapshots;
 pub mod upgrade;
 pub mod watches;

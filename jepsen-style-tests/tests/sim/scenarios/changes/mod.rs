@@ -2,6 +2,7 @@
 
 mod learners;
 mod removal;
+mod replacement;
 
 use std::time::Duration;
 

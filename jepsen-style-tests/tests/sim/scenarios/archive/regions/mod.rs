@@ -18,12 +18,12 @@ use holdfast_proto::v1::{LostWrite, ReplicationStatus};
 use crate::scenarios::basic::one_member;
 
 /// The first primary.
-const EAST: Region = Region(0);
-const WEST: Region = Region(1);
+pub const EAST: Region = Region(0);
+pub const WEST: Region = Region(1);
 const PREFIX: &str = "key/";
 
 /// Creates [`EAST`] with the first options. The other clusters stay empty until `test` makes them secondaries.
-async fn run<const N: usize>(
+pub async fn run<const N: usize>(
     trace: Trace,
     options: [ClusterOptions; N],
     test: impl AsyncFnOnce(&Regions) + Send + 'static,
@@ -62,15 +62,15 @@ fn two_clusters() -> [ClusterOptions; 2] {
 }
 
 /// For behaviour that does not depend on the members within a cluster.
-fn single_members<const N: usize>() -> [ClusterOptions; N] {
+pub fn single_members<const N: usize>() -> [ClusterOptions; N] {
     std::array::from_fn(|_| one_member())
 }
 
-fn root() -> Login {
+pub fn root() -> Login {
     Login { user: "root".to_owned(), password: "secret".to_owned() }
 }
 
-async fn enable_auth(client: &Client) {
+pub async fn enable_auth(client: &Client) {
     client.role_add("root").await.expect("a role");
     client.user_add("root", Some(&root().password)).await.expect("a user");
     client.user_grant_role("root", "root").await.expect("a grant");
@@ -78,7 +78,7 @@ async fn enable_auth(client: &Client) {
 }
 
 /// Makes [`WEST`] a secondary without a delay. Returns a client for each cluster.
-async fn follow(regions: &Regions) -> (Client, Client) {
+pub async fn follow(regions: &Regions) -> (Client, Client) {
     regions.init_secondary(WEST, EAST, Duration::ZERO).await;
     (regions.client(&[EAST], None), regions.client(&[WEST], None))
 }
@@ -97,7 +97,7 @@ async fn count_keys(client: &Client) -> Result<i64, Error> {
     Ok(client.get(PREFIX).prefix().count_only().serializable().await?.count)
 }
 
-async fn wait_equal(regions: &Regions, which: &[Region]) {
+pub async fn wait_equal(regions: &Regions, which: &[Region]) {
     regions.wait_equal(which).await.unwrap_or_else(|why| panic!("{why}"));
 }
 
@@ -109,7 +109,7 @@ async fn wait_status(client: &Client, what: &str, is_so: impl Fn(&ReplicationSta
     eventually(check).await.unwrap_or_else(|last| panic!("waited in vain for {what}: {last}"))
 }
 
-async fn switch(from: &Client, to: &Client) {
+pub async fn switch(from: &Client, to: &Client) {
     let switched = Switchover::new(from, to).run(|_| {}).await.unwrap_or_else(|error| panic!("{error}"));
     assert!(switched.is_reversed(), "the old primary does not follow: {switched:?}");
 }

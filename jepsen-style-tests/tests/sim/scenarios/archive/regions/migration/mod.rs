@@ -18,15 +18,15 @@ use super::{PREFIX, put_keys, without_faults};
 const A_WHILE: Duration = Duration::from_secs(20);
 
 /// The source has the first ten keys, and the migration has not started.
-struct Fixture<'a> {
-    regions: &'a Regions,
+pub struct Fixture<'a> {
+    pub regions: &'a Regions,
     migration: Migration,
-    source: Client,
+    pub source: Client,
     target: Client,
 }
 
 /// `clusters` includes the source and the target.
-async fn run(
+pub async fn run(
     trace: Trace,
     clusters: usize,
     prefix: &'static str,
@@ -70,7 +70,7 @@ impl Fixture<'_> {
     }
 
     /// Starts the migration, and waits for the leader's comparison after the copy.
-    async fn follow(&self) {
+    pub async fn follow(&self) {
         self.migration.start().await.expect("an empty target");
         self.wait_status("the copy", |it| it.phase() == Phase::Following && it.comparison.is_some()).await;
     }

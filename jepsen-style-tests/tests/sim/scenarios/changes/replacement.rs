@@ -9,8 +9,8 @@ use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
 use holdfast_node::raft::MemberList;
 use madsim::rand::{Rng, thread_rng};
 
-use super::basic::{Acked, check_everything, put_many, put_without};
-use super::changes::{has_stable_voters, wait_for};
+use super::{has_stable_voters, wait_for};
+use crate::scenarios::basic::{Acked, check_everything, put_many, put_without};
 use crate::under_many_seeds;
 
 /// A member loses both copies of its vote, and replaces itself while clients write and members lose power. It must end
