@@ -31,6 +31,9 @@ const KINDS: [Kind; 2] = [
     },
 ];
 
+/// Connects the agent's planted bugs to the list, because the agent's crate does not depend on the server's.
+const AGENT_MUTANTS: &str = "jepsen-style-tests/src/testbed/sim/agent.rs";
+
 const FEATURE_WHY: &str =
     "mutants is the only build feature, and only env/mutants.rs may use it: builds must not differ";
 
@@ -42,7 +45,8 @@ pub fn check(sources: &[Source]) -> Vec<Finding> {
             continue;
         };
         let mut placed = BTreeSet::new();
-        let others = sources.iter().filter(|source| source.in_node().is_some() && source.path != kind.catalogue);
+        let may_have_markers = |source: &&Source| source.in_node().is_some() || source.path == AGENT_MUTANTS;
+        let others = sources.iter().filter(may_have_markers).filter(|source| source.path != kind.catalogue);
         for source in others {
             findings.extend(check_uses(source, kind, &mut placed));
         }

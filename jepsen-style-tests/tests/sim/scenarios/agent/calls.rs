@@ -96,7 +96,7 @@ async fn add_users(cluster: &SimCluster) {
     let admin = connect(0..cluster.len(), Options { login: Some(root()), ..Options::default() });
     for user in USERS {
         admin.role_add(user).await.expect("a role");
-        admin.role_grant_permission(user, Access::ReadWrite, PermittedKeys::prefix(user)).await.expect("a permission");
+        admin.role_grant_permission(user, Access::Readwrite, PermittedKeys::prefix(user)).await.expect("a permission");
         admin.user_add(user, Some(PASSWORD)).await.expect("a user");
         admin.user_grant_role(user, user).await.expect("a grant");
     }
