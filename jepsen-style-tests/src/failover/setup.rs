@@ -43,7 +43,7 @@ impl FailoverSetup {
             Equipment::None => {}
             Equipment::Links => spec = spec.proxied_peers(1),
             Equipment::Disks => {
-                disks = spec.zones.iter().map(|_| SmallDisk::mount(DISK_MB)).collect::<Result<_, _>>()?
+                disks = spec.zones.iter().map(|_| SmallDisk::mount(DISK_MB)).collect::<Result<_, _>>()?;
             }
         }
         let use_disks = |cluster: &mut ProcessCluster| {
