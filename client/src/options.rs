@@ -38,7 +38,8 @@ pub struct Options {
     /// Limits for the requests in flight, by priority.
     pub concurrency: Concurrency,
     /// Whether a linearizable read of one key is also sent to a second member if it takes longer than 95 % of the
-    /// recent ones. Reads with [`Priority::P2`](crate::Priority::P2) never are. Either way, reads leave a silent member.
+    /// recent ones. Reads with [`Priority::P2`](crate::Priority::P2) never are.
+    /// Either way, reads leave a silent member.
     pub hedge_reads: bool,
 }
 
