@@ -55,9 +55,9 @@ fn many_writes_leave_a_frozen_or_cut_off_leader_together() {
             cluster.state().without_leader = WithoutLeader::Wait;
             let client = warm_client(&cluster).await;
             if is_frozen {
-                cluster.set_link(0, Link::Silent)
+                cluster.set_link(0, Link::Silent);
             } else {
-                cluster.cut_off(0)
+                cluster.cut_off(0);
             }
             let writes = join_all((0..150).map(|number| client.put("k", number.to_string()).into_future()));
             let ((results, took), ()) = join(timed(writes), cluster.elect(1, ms(60))).await;
@@ -182,9 +182,9 @@ fn idle_watch_leaves_a_frozen_or_cut_off_member() {
             read_for(&mut watch, secs(1).mul_f64(rt::random_fraction())).await;
             let member = last_member(&cluster);
             if is_frozen {
-                cluster.set_link(member, Link::Silent)
+                cluster.set_link(member, Link::Silent);
             } else {
-                cluster.cut_off(member)
+                cluster.cut_off(member);
             }
             read_for(&mut watch, ms(700)).await;
             let [moved] = &cluster.take_arrivals()[..] else { panic!("frozen: {is_frozen}, {level:?}") };
