@@ -43,6 +43,8 @@ pub(crate) enum Resource {
     Calls,
     Streams,
     Watches,
+    /// Apart from the other memory, because watches last: they must not keep calls out, nor calls a watch.
+    WatchBytes,
     MemoryBytes,
 }
 
@@ -51,7 +53,7 @@ impl Resource {
         match self {
             Self::Calls => "the agent has reached its limit of calls",
             Self::Streams => "the agent has reached its limit of streams",
-            Self::Watches => "the agent has reached its limit of watches",
+            Self::Watches | Self::WatchBytes => "the agent has reached its limit of watches",
             Self::MemoryBytes => "the agent has reached its limit of memory",
         }
     }
@@ -60,8 +62,8 @@ impl Resource {
 #[derive(Default)]
 pub(crate) struct Limits {
     /// By [`Resource`].
-    max: [usize; 4],
-    used: [AtomicUsize; 4],
+    max: [usize; 5],
+    used: [AtomicUsize; 5],
     /// Notified when the use of a resource falls to zero.
     unused: Notify,
     calls: AtomicU64,
@@ -80,7 +82,8 @@ pub(crate) struct Reservation {
 
 impl Limits {
     pub(crate) fn new(options: &AgentOptions) -> Arc<Self> {
-        let max = [options.calls_max, options.streams_max, options.watches_max, options.memory_bytes_max];
+        let memory = options.memory_bytes_max;
+        let max = [options.calls_max, options.streams_max, options.watches_max, memory, memory];
         Arc::new(Self { max, ..Self::default() })
     }
 
@@ -113,7 +116,7 @@ impl Limits {
         self.reserve(Resource::MemoryBytes, bytes)
     }
 
-    fn reserve(self: &Arc<Self>, resource: Resource, amount: usize) -> Reservation {
+    pub(crate) fn reserve(self: &Arc<Self>, resource: Resource, amount: usize) -> Reservation {
         let mut reservation = Reservation { limits: Arc::clone(self), resource, amount: 0 };
         reservation.add(amount);
         reservation
@@ -153,7 +156,7 @@ impl Limits {
             calls: self.used(Resource::Calls),
             streams: self.used(Resource::Streams),
             watches: self.used(Resource::Watches),
-            memory_bytes: self.used(Resource::MemoryBytes),
+            memory_bytes: self.used(Resource::MemoryBytes) + self.used(Resource::WatchBytes),
             client,
         }
     }

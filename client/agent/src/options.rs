@@ -16,7 +16,8 @@ pub struct AgentOptions {
     pub watches_max: usize,
     /// The largest request. Members have their own limit.
     pub request_bytes_max: usize,
-    /// While requests, unsent responses and watches take this much, new calls are rejected. Renewals never are.
+    /// While requests and unsent responses take this much, new calls are rejected. Renewals never are. Watches may take
+    /// as much again.
     pub memory_bytes_max: usize,
 }
 

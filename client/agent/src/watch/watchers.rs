@@ -40,7 +40,7 @@ pub(super) struct Watchers {
     pub(super) to_caller: Vec<WatchResponse>,
     limits: Arc<Limits>,
     /// The watches that the application knows as created.
-    active: BTreeMap<i64, Watcher>,
+    active: BTreeMap<i64, Box<Watcher>>,
     /// In the order of their requests. Resumed watches come first.
     unanswered: VecDeque<Creation>,
     /// The IDs that the application has chosen for unanswered creations.
@@ -63,7 +63,7 @@ struct Watcher {
 enum Creation {
     Resumed(i64),
     New {
-        watcher: Watcher,
+        watcher: Box<Watcher>,
         floor: RevisionFloor,
         is_canceled: bool,
     },
@@ -172,7 +172,7 @@ impl Watchers {
     }
 
     fn create(&mut self, mut create: WatchCreateRequest, floor: RevisionFloor) {
-        let admitted = self.limits.check(Resource::MemoryBytes).and_then(|()| self.limits.admit(Resource::Watches));
+        let admitted = self.limits.check(Resource::WatchBytes).and_then(|()| self.limits.admit(Resource::Watches));
         let Ok(permit) = admitted else {
             self.unanswered.push_back(Creation::OverLimit);
             return self.answer_over_limit();
@@ -190,11 +190,11 @@ impl Watchers {
         // Otherwise the keys would keep the whole buffer that they have arrived in.
         create.key = Bytes::copy_from_slice(&create.key);
         create.range_end = Bytes::copy_from_slice(&create.range_end);
-        let memory = self.limits.reserve_memory(create.encoded_len() + WATCHER_OVERHEAD_BYTES);
+        let memory = self.limits.reserve(Resource::WatchBytes, create.encoded_len() + WATCHER_OVERHEAD_BYTES);
         self.to_member.push(request(RequestUnion::CreateRequest(create.clone())));
         let watcher =
             Watcher { request: create, first_revision: 0, fragments: Vec::new(), _reservations: [permit, memory] };
-        self.unanswered.push_back(Creation::New { watcher, floor, is_canceled: false });
+        self.unanswered.push_back(Creation::New { watcher: Box::new(watcher), floor, is_canceled: false });
     }
 
     /// The member's answer is dropped, because it would be lost with its stream.
@@ -221,7 +221,7 @@ impl Watchers {
 
     fn answer_over_limit(&mut self) {
         while self.unanswered.pop_front_if(|creation| matches!(creation, Creation::OverLimit)).is_some() {
-            let cancel_reason = "holdfast: the agent has reached its limit of watches or memory".to_owned();
+            let cancel_reason = "holdfast: the agent has reached its limit of watches; cancel some".to_owned();
             self.deliver(WatchResponse { created: true, cancel_reason, ..self.canceled(STREAM_ID) });
         }
     }
