@@ -1,6 +1,5 @@
 //! `holdfast agent`: runs the agent until it is stopped.
 
-use std::num::NonZero;
 use std::sync::Arc;
 
 use clap::{ArgMatches, Command};
@@ -15,7 +14,7 @@ use super::{
 };
 
 /// An agent serves one machine's applications, and each thread keeps memory of its own.
-const THREADS_MAX: usize = 4;
+const THREADS: usize = 2;
 
 pub fn command() -> Command {
     Command::new("agent")
@@ -49,7 +48,7 @@ pub fn run_agent(config: AgentConfig, compat_mode: CompatMode) -> u8 {
     serve::log_warnings(&config.warnings);
     config.settings.limits.memory.set_for_process();
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.worker_threads(std::thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX));
+    builder.worker_threads(THREADS);
     serve::run_until_exit(builder, serve_until_signal(config.settings, compat_mode))
 }
 
