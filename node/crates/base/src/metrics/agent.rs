@@ -59,7 +59,7 @@ impl AgentMetrics {
             ("stream_resumptions_total", "Streams that were opened again at a member.", now.stream_resumptions_total),
         ];
         let sizes = [
-            ("calls", "Calls in progress.", now.calls),
+            ("calls_in_progress", "Calls in progress.", now.calls),
             ("streams", "Open streams of applications.", now.streams),
             ("watches", "Watches on all streams.", now.watches),
             ("memory_used_bytes", "Bytes of the messages that are being passed on.", now.memory_bytes),
