@@ -86,25 +86,34 @@ pub(super) async fn run(monitor: Monitor) {
     let silence = Duration::from_millis(monitor.member().timing().heartbeat_ms * SILENT_HEARTBEATS);
     // The time up to which the samples cover the leader. `None` before the first one: a start is no outage.
     let mut counted_until: Option<rt::Instant> = None;
-    let mut had_leader = false;
-    rt::every(LEADER_POLL_INTERVAL, async move || {
+    let replica = monitor.member().replica();
+    let mut status_watcher = replica.watch_status();
+    let (mut had_leader, mut last_term) = (false, replica.term());
+    loop {
+        // Also at each change, because an election may begin and end between two polls.
+        let pause = rt::periodic_pause(LEADER_POLL_INTERVAL);
+        if let Ok(Err(_raft_has_stopped)) = rt::timeout(pause, replica.changed(&mut status_watcher)).await {
+            rt::sleep(pause).await;
+        }
         if let Some(fault) = rt::take_ended_fault() {
             tracing::info!(event = "gameday", %fault, "fault ended");
         }
-        let (replica, now) = (monitor.member().replica(), rt::now());
+        let (now, term) = (rt::now(), replica.term());
         let has_leader = replica.leader_heard_within(silence).is_some();
-        // The silence before it was noticed counts too. An orderly transfer has none.
-        let was_silent = had_leader && !has_leader && replica.leader().is_some();
         let mut samples = monitor.inner.samples.lock();
-        if let Some(from) = counted_until.filter(|_| !has_leader) {
-            samples.leaderless += (now - from).max(if was_silent { silence } else { Duration::ZERO });
-        }
-        (counted_until, had_leader) = ((has_leader || counted_until.is_some()).then_some(now), has_leader);
+        // The silence before it was noticed counts too. An orderly transfer has none.
+        samples.leaderless += match counted_until {
+            Some(from) if !had_leader => now - from,
+            Some(_) if term != last_term => replica.suspicion().suspected_for(last_term).unwrap_or_default(),
+            Some(_) if !has_leader && replica.leader().is_some() => silence,
+            _ => Duration::ZERO,
+        };
+        counted_until = (has_leader || counted_until.is_some()).then_some(now);
+        (had_leader, last_term) = (has_leader, term);
         let unix_s = rt::wall_unix_ms() / 1000;
         samples.advance_to(unix_s);
         monitor.inner.load.advance_to(unix_s, monitor.member().hub().published());
-    })
-    .await;
+    }
 }
 
 #[cfg(test)]
