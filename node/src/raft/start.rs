@@ -166,7 +166,7 @@ impl Replica {
         halt.supervise("abandoned-snapshots", remove_abandoned(snapshot_receiver.clone(), Arc::clone(&deps.applier)));
         Ok(Self {
             started_transfer: failed_transfer::watch(&raft, &deps.peers, &candidacy, &halt, leader_timeout),
-            suspicion: Arc::new(Suspicion::new(deps.peers.clone(), &deps.timing)),
+            suspicion: Arc::new(Suspicion::new(deps.peers.clone(), Arc::clone(&wal), &deps.timing)),
             raft,
             status_changes,
             peers: deps.peers,

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! The suspicions take the place of the pre-vote, so one bad link deposes no leader. Members that do this at the same
-//! time get the same answers, and choose the same successor. If any step fails, the election timeout acts.
+//! time usually get the same answers, and so choose the same successor. If they do not, or if any step fails, the
+//! election timeout acts.
 //!
 //! Safety depends on none of this: the election itself is an ordinary one. See `docs/decisions/0042-suspicions.md`.
 
@@ -127,7 +128,7 @@ impl Replica {
     }
 
     /// Collects answers until shortly after they make a quorum with this member. So a voter that is gone too delays
-    /// little, and all members that collect answers get those of the same voters.
+    /// little, and the choice does not depend on the order of the answers.
     async fn other_supporters(&self, vote: Vote, voter_sets: &[BTreeSet<MemberId>]) -> Supporters {
         let own_id = self.peers.member_id();
         let mut others: BTreeSet<MemberId> = voter_sets.iter().flatten().copied().collect();

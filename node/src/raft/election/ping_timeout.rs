@@ -6,10 +6,10 @@
 //! |---|---|
 //! | `Timing::ping_timeout_min` | |
 //! | three times the slowest answer of that member to a probe or a ping | 5 to 10 s |
-//! | twice the time after which a suspected leader did answer | 5 to 10 min |
+//! | twice the time after which a leader did answer that was replaced meanwhile | 5 to 10 min |
 //!
-//! A leader that pauses looks dead. The last row at least doubles the timeout with each false suspicion, so a host that
-//! pauses often soon causes no more elections.
+//! A leader that pauses looks dead. The last row at least doubles the timeout with each needless election, so a host
+//! that pauses often soon causes no more elections.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

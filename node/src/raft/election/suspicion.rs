@@ -19,6 +19,7 @@ use holdfast_base::env::sometimes;
 use holdfast_base::rt;
 use holdfast_base::types::{MemberId, Vote};
 use holdfast_proto::peer;
+use holdfast_store::wal::Wal;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -52,12 +53,15 @@ impl Symptom {
 #[derive(Clone, Copy)]
 struct LeaderCheck {
     leader: Vote,
+    started_at: rt::Instant,
     ended_at: rt::Instant,
     symptom: Option<Symptom>,
 }
 
 pub struct Suspicion {
     peers: PeerPool,
+    log: Arc<Wal>,
+    heartbeat_interval: Duration,
     /// A ping is given up after this time, because the election timer acts then.
     pub(super) election_timeout: Duration,
     ping_timeout: Mutex<PingTimeout>,
@@ -80,9 +84,11 @@ impl Drop for OpenStream {
 }
 
 impl Suspicion {
-    pub(in crate::raft) fn new(peers: PeerPool, timing: &Timing) -> Self {
+    pub(in crate::raft) fn new(peers: PeerPool, log: Arc<Wal>, timing: &Timing) -> Self {
         Self {
             peers,
+            log,
+            heartbeat_interval: Duration::from_millis(timing.heartbeat_ms),
             election_timeout: timing.election(),
             ping_timeout: Mutex::new(PingTimeout::new(timing)),
             check_requested: Notify::new(),
@@ -108,6 +114,12 @@ impl Suspicion {
     /// Records how long a member took to answer a call that needs no disk.
     pub fn record_answer(&self, member: MemberId, took: Duration) {
         self.ping_timeout.lock().record_answer(member, took, rt::now());
+    }
+
+    /// The time since the leader of `term` fell silent, if the last check has suspected it.
+    pub fn suspected_for(&self, term: u64) -> Option<Duration> {
+        let check = self.last_check.lock().filter(|check| check.leader.term == term && check.symptom.is_some())?;
+        Some(rt::elapsed_since(check.started_at))
     }
 
     pub(in crate::raft) fn open_stream(self: &Arc<Self>) -> OpenStream {
@@ -156,22 +168,27 @@ impl Suspicion {
         if let Some(check) = shared {
             return check.symptom;
         }
-        let symptom = self.observe(MemberId(leader.node)).await;
-        *self.last_check.lock() = Some(LeaderCheck { leader, ended_at: rt::now(), symptom });
+        let started_at = rt::now();
+        let symptom = self.observe(leader, started_at).await;
+        *self.last_check.lock() = Some(LeaderCheck { leader, started_at, ended_at: rt::now(), symptom });
         symptom
     }
 
-    async fn observe(self: &Arc<Self>, leader: MemberId) -> Option<Symptom> {
-        let started_at = rt::now();
+    async fn observe(self: &Arc<Self>, vote: Vote, started_at: rt::Instant) -> Option<Symptom> {
+        let leader = MemberId(vote.node);
         let mut time_left = self.ping_timeout(leader);
         // In a task, because an answer after the timeout shows that the suspicion was false.
-        let mut ping = rt::spawn(Arc::clone(self).ping(leader)).fuse();
+        let mut ping = rt::spawn(Arc::clone(self).ping(vote)).fuse();
         let mut has_ping_failed = false;
         while !time_left.is_zero() {
             let step_started_at = rt::now();
             match rt::timeout(STEP, &mut ping).await {
                 Ok(Ok(true)) => return None,
-                Ok(Ok(false) | Err(_)) => has_ping_failed = true,
+                Ok(Ok(false) | Err(_)) => {
+                    has_ping_failed = true;
+                    // If only its peer port is closed, the leader still sends heartbeats, and transfers leadership.
+                    time_left += self.heartbeat_interval;
+                }
                 Err(_elapsed) => {}
             }
             if has_ping_failed && !self.has_open_stream() {
@@ -190,8 +207,8 @@ impl Suspicion {
     }
 
     /// Returns whether the leader has answered.
-    async fn ping(self: Arc<Self>, leader: MemberId) -> bool {
-        let sent_at = rt::now();
+    async fn ping(self: Arc<Self>, vote: Vote) -> bool {
+        let (leader, sent_at) = (MemberId(vote.node), rt::now());
         let Ok(channel) = self.peers.channel_to(leader.0, Purpose::Vote) else { return false };
         let mut client = peer_client(channel);
         let request = peer::SavedTermRequest { envelope: Some(self.peers.envelope(leader.0)) };
@@ -205,15 +222,16 @@ impl Suspicion {
         };
         let is_answered = rt::timeout(self.election_timeout, Box::pin(attempts)).await.unwrap_or(false);
         if is_answered {
-            self.record_ping(leader, sent_at);
+            self.record_ping(vote, rt::elapsed_since(sent_at));
         }
         is_answered
     }
 
-    fn record_ping(&self, leader: MemberId, sent_at: rt::Instant) {
-        let took = rt::elapsed_since(sent_at);
-        self.record_answer(leader, took);
-        if self.last_check.lock().is_some_and(|check| check.symptom.is_some() && check.ended_at > sent_at) {
+    fn record_ping(&self, leader: Vote, took: Duration) {
+        self.record_answer(MemberId(leader.node), took);
+        // Not without an election: a suspicion of this member alone costs nothing, and one lost packet causes it.
+        let is_replaced = self.log.vote().is_some_and(|vote| vote.term > leader.term);
+        if is_replaced && self.suspected_for(leader.term).is_some() {
             sometimes!(SuspicionFalse);
             self.ping_timeout.lock().record_false_suspicion(took, rt::now());
         }
