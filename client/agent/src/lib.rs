@@ -20,11 +20,13 @@
 
 #![warn(missing_docs)]
 
+mod bodies;
 mod limits;
 mod locks;
 mod methods;
 pub mod mutants;
 mod options;
+mod orphans;
 mod range_position;
 mod renewals;
 mod replay;

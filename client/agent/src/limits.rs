@@ -12,6 +12,9 @@ use tonic::metadata::MetadataValue;
 
 use crate::AgentOptions;
 
+/// Such a message is accepted also while the memory is exhausted, so that leases and locks outlast an overload.
+const SMALL_MESSAGE_BYTES_MAX: usize = 1024;
+
 /// What an agent has done since its start, and what it holds now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentStats {
@@ -37,24 +40,32 @@ pub struct AgentStats {
     pub client: ClientStats,
 }
 
-/// What is limited.
+/// What is limited. None borrows from another, so that what lasts cannot keep out what is urgent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resource {
     Calls,
+    /// Calls with the highest priority, and those that release a lease or a lock.
+    UrgentCalls,
     Streams,
+    KeepAliveStreams,
     Watches,
-    /// Apart from the other memory, because watches last: they must not keep calls out, nor calls a watch.
+    /// The requests of watches.
     WatchBytes,
+    /// Watch responses that wait for the application.
+    WatchQueueBytes,
+    /// Other requests and responses.
     MemoryBytes,
 }
+
+const RESOURCES: usize = Resource::MemoryBytes as usize + 1;
 
 impl Resource {
     fn rejection(self) -> &'static str {
         match self {
-            Self::Calls => "the agent has reached its limit of calls",
-            Self::Streams => "the agent has reached its limit of streams",
+            Self::Calls | Self::UrgentCalls => "the agent has reached its limit of calls",
+            Self::Streams | Self::KeepAliveStreams => "the agent has reached its limit of streams",
             Self::Watches | Self::WatchBytes => "the agent has reached its limit of watches",
-            Self::MemoryBytes => "the agent has reached its limit of memory",
+            Self::WatchQueueBytes | Self::MemoryBytes => "the agent has reached its limit of memory",
         }
     }
 }
@@ -62,8 +73,8 @@ impl Resource {
 #[derive(Default)]
 pub(crate) struct Limits {
     /// By [`Resource`].
-    max: [usize; 5],
-    used: [AtomicUsize; 5],
+    max: [usize; RESOURCES],
+    used: [AtomicUsize; RESOURCES],
     /// Notified when the use of a resource falls to zero.
     unused: Notify,
     calls: AtomicU64,
@@ -82,8 +93,9 @@ pub(crate) struct Reservation {
 
 impl Limits {
     pub(crate) fn new(options: &AgentOptions) -> Arc<Self> {
-        let memory = options.memory_bytes_max;
-        let max = [options.calls_max, options.streams_max, options.watches_max, memory, memory];
+        let AgentOptions { calls_max, streams_max, watches_max, memory_bytes_max: memory, .. } = *options;
+        let half = memory.div_ceil(2);
+        let max = [calls_max, calls_max, streams_max, streams_max, watches_max, half, half, memory];
         Arc::new(Self { max, ..Self::default() })
     }
 
@@ -97,13 +109,30 @@ impl Limits {
 
     /// Fails while the resource is exhausted.
     pub(crate) fn check(&self, resource: Resource) -> Result<(), Status> {
-        if !self.is_exhausted(resource) {
-            return Ok(());
+        if self.is_exhausted(resource) { Err(self.reject(resource)) } else { Ok(()) }
+    }
+
+    /// Fails unless a message of `bytes` fits into the memory that is left.
+    pub(crate) fn admit_message(self: &Arc<Self>, bytes: usize) -> Result<Reservation, Status> {
+        let max = self.max[Resource::MemoryBytes as usize];
+        if bytes > max.max(SMALL_MESSAGE_BYTES_MAX) {
+            self.rejections.fetch_add(1, Ordering::Relaxed);
+            let mut status = Reason::ResponseTooLarge.to_status();
+            status.metadata_mut().insert(DETAIL, MetadataValue::from_static("larger than the memory of the agent"));
+            return Err(status);
         }
+        let reservation = self.reserve_memory(bytes);
+        if bytes > SMALL_MESSAGE_BYTES_MAX && self.used(Resource::MemoryBytes) > max {
+            return Err(self.reject(Resource::MemoryBytes));
+        }
+        Ok(reservation)
+    }
+
+    fn reject(&self, resource: Resource) -> Status {
         self.rejections.fetch_add(1, Ordering::Relaxed);
         let mut status = not_executed(Reason::TooManyRequests.to_status());
         status.metadata_mut().insert(DETAIL, MetadataValue::from_static(resource.rejection()));
-        Err(status)
+        status
     }
 
     /// Takes one unit, unless the resource is exhausted.
@@ -117,9 +146,8 @@ impl Limits {
     }
 
     pub(crate) fn reserve(self: &Arc<Self>, resource: Resource, amount: usize) -> Reservation {
-        let mut reservation = Reservation { limits: Arc::clone(self), resource, amount: 0 };
-        reservation.add(amount);
-        reservation
+        self.used[resource as usize].fetch_add(amount, Ordering::AcqRel);
+        Reservation { limits: Arc::clone(self), resource, amount }
     }
 
     pub(crate) async fn wait_until_unused(&self, resource: Resource) {
@@ -153,19 +181,15 @@ impl Limits {
             calls_rejected_total: self.rejections.load(Ordering::Relaxed),
             unknown_outcomes_total: self.unknown_outcomes.load(Ordering::Relaxed),
             stream_resumptions_total: self.resumptions.load(Ordering::Relaxed),
-            calls: self.used(Resource::Calls),
-            streams: self.used(Resource::Streams),
+            calls: self.used(Resource::Calls) + self.used(Resource::UrgentCalls),
+            streams: self.used(Resource::Streams) + self.used(Resource::KeepAliveStreams),
             watches: self.used(Resource::Watches),
-            memory_bytes: self.used(Resource::MemoryBytes) + self.used(Resource::WatchBytes),
+            memory_bytes: [Resource::MemoryBytes, Resource::WatchBytes, Resource::WatchQueueBytes]
+                .map(|it| self.used(it))
+                .iter()
+                .sum(),
             client,
         }
-    }
-}
-
-impl Reservation {
-    pub(crate) fn add(&mut self, amount: usize) {
-        self.amount += amount;
-        self.limits.used[self.resource as usize].fetch_add(amount, Ordering::AcqRel);
     }
 }
 
@@ -194,5 +218,16 @@ mod tests {
         assert!(limits.admit(Resource::Streams).is_ok());
         drop(held);
         assert!(limits.check(Resource::Calls).is_ok() && limits.check(Resource::MemoryBytes).is_ok());
+    }
+
+    #[test]
+    fn message_must_fit_unless_it_is_small() {
+        let limits = Limits::new(&AgentOptions { memory_bytes_max: 10_000, ..AgentOptions::default() });
+        let failure = |bytes| limits.admit_message(bytes).err().map(|status| classify(&status));
+        assert_eq!(failure(10_001), Some(FailureKind::Rejected));
+        let held = limits.admit_message(10_000).unwrap();
+        assert_eq!([failure(2000), failure(100)], [Some(FailureKind::NotExecuted), None]);
+        drop(held);
+        assert_eq!(failure(2000), None);
     }
 }

@@ -13,9 +13,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_client::relay::{Caller, ReadKind, is_outcome_unknown, is_passing, rt};
+use holdfast_client::relay::{Caller, ReadKind, is_outcome_unknown, is_passing, outcome_unknown, rt};
 use holdfast_client::{Reason, prefix_end};
-use holdfast_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use holdfast_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use holdfast_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use holdfast_proto::etcdserverpb::request_op::Request as Op;
 use holdfast_proto::etcdserverpb::response_op::Response as OpResponse;
@@ -24,6 +24,7 @@ use holdfast_proto::etcdserverpb::{
     RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
 };
 use holdfast_proto::metadata::FENCING_TOKEN;
+use holdfast_proto::mvccpb::KeyValue;
 use holdfast_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, ProclaimRequest, ProclaimResponse, ResignRequest, ResignResponse,
 };
@@ -159,29 +160,37 @@ impl Candidate {
 
         let order = self.call.agent.enqueue_order.of(&key);
         let _turn = order.lock().await;
-        let mut doubt = None;
-        let answer = loop {
-            // The application may have called again, and this call would take over the key.
+        let mut doubts = 0;
+        // Not for an application that is gone: it may have called again, and this call would take over the key.
+        let failure = loop {
             if answerer.is_closed() {
-                return Err(Reason::RequestCanceled.to_status());
+                break Reason::RequestCanceled.to_status();
             }
             match transact(&self.persistent, &txn).await {
                 // The cluster takes no idempotency key. A repetition finds the key of the first attempt.
-                Err(status) if is_outcome_unknown(&status) => doubt = Some(status),
-                Err(status) if Reason::of(&status) == Some(Reason::LeaseNotFound) => return Err(status),
-                Err(status) => return Err(doubt.unwrap_or(status)),
-                Ok(answer) => break answer,
+                Err(status) if is_outcome_unknown(&status) => doubts += 1,
+                Err(status) => break status,
+                Ok(answer) => {
+                    let existing = first_read(&answer);
+                    let created = existing.map_or(answer.header.unwrap_or_default().revision, |kv| kv.create_revision);
+                    let is_new = answer.succeeded || (doubts > 0 && created > before);
+                    let version = existing.map_or(0, |kv| kv.version) + 1;
+                    return Ok(EnqueuedKey { key, lease, created, version, is_new, header: answer.header });
+                }
             }
             rt::sleep(RETRY_INTERVAL).await;
         };
-        let existing = answer.responses.iter().find_map(|op| match &op.response {
-            Some(OpResponse::ResponseRange(range)) => range.kvs.first(),
-            _ => None,
-        });
-        let created = existing.map_or(answer.header.unwrap_or_default().revision, |kv| kv.create_revision);
-        let is_new = answer.succeeded || (doubt.is_some() && created > before);
-        let version = existing.map_or(0, |kv| kv.version) + 1;
-        Ok(EnqueuedKey { key, lease, created, version, is_new, header: answer.header })
+        if doubts == 0 || Reason::of(&failure) == Some(Reason::LeaseNotFound) {
+            return Err(failure);
+        }
+        // Deletes the key if only the attempts in doubt can have written it.
+        let compare = vec![
+            compare(&key, CompareResult::Greater, TargetUnion::CreateRevision(before)),
+            compare(&key, CompareResult::Less, TargetUnion::Version(doubts + 1)),
+        ];
+        let deletion = TxnRequest { compare, success: vec![operation(delete(key))], failure: Vec::new() };
+        repeat(|| transact(&self.persistent, &deletion)).await;
+        Err(outcome_unknown(failure.message()))
     }
 
     fn response(&self, enqueued: &EnqueuedKey, first_at: ResponseHeader) -> Response<Bytes> {
@@ -208,8 +217,8 @@ impl Candidate {
             }
         }
         let mut txn = if_created_at(key, *created, delete(key.clone()));
-        txn.compare.push(equal(key, CompareTarget::Version, TargetUnion::Version(*version)));
-        repeat(|| transact(&self.persistent, &txn)).await;
+        txn.compare.push(compare(key, CompareResult::Equal, TargetUnion::Version(*version)));
+        delete_key(&self.call, *lease, txn).await;
     }
 
     async fn revoke(&self, id: i64) {
@@ -232,7 +241,15 @@ impl Candidate {
     }
 }
 
-/// Repeats an idempotent step of a cleanup. If it fails all the same, the key ends with its lease.
+/// Deletes a waiter's key with the token of `call`. If that fails, the next renewal of the lease repeats it.
+pub(crate) async fn delete_key(call: &AgentCall, lease: i64, deletion: TxnRequest) {
+    let caller = call.caller.for_coordination().with_timeout(Some(STEP_TIMEOUT));
+    if repeat(|| transact(&caller, &deletion)).await.is_none() {
+        call.agent.orphans.add(lease, deletion);
+    }
+}
+
+/// Repeats an idempotent step of a cleanup.
 async fn repeat<A, F: Future<Output = Result<A, Status>>>(attempt: impl Fn() -> F) -> Option<A> {
     let begun = rt::Instant::now();
     loop {
@@ -276,12 +293,22 @@ async fn transact(caller: &Caller, txn: &TxnRequest) -> Result<TxnResponse, Stat
 }
 
 fn if_created_at(key: &Bytes, created: i64, then: Op) -> TxnRequest {
-    let compare = vec![equal(key, CompareTarget::Create, TargetUnion::CreateRevision(created))];
+    let compare = vec![compare(key, CompareResult::Equal, TargetUnion::CreateRevision(created))];
     TxnRequest { compare, success: vec![operation(then)], failure: Vec::new() }
 }
 
-fn equal(key: &Bytes, target: CompareTarget, value: TargetUnion) -> Compare {
-    Compare { target: target.into(), key: key.clone(), target_union: Some(value), ..Compare::default() }
+/// Compares the version or the create revision.
+fn compare(key: &Bytes, result: CompareResult, value: TargetUnion) -> Compare {
+    let target = if matches!(value, TargetUnion::Version(_)) { CompareTarget::Version } else { CompareTarget::Create };
+    let (result, target) = (result.into(), target.into());
+    Compare { result, target, key: key.clone(), target_union: Some(value), ..Compare::default() }
+}
+
+fn first_read(answer: &TxnResponse) -> Option<&KeyValue> {
+    answer.responses.iter().find_map(|op| match &op.response {
+        Some(OpResponse::ResponseRange(range)) => range.kvs.first(),
+        _ => None,
+    })
 }
 
 fn delete(key: Bytes) -> Op {

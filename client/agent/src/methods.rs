@@ -47,7 +47,8 @@ pub(crate) enum Write {
     GuardedPut,
     GuardedDeleteRange,
     GuardedTxn,
-    Lease,
+    LeaseGrant,
+    LeaseRevoke,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +83,7 @@ impl Method {
             ("grpc.health.v1.Health", "Watch") => Self::Stream(Stream::Health),
             ("etcdserverpb.Maintenance", "Snapshot" | "Hash" | "HashKV")
             | ("holdfast.v1.Inspect", _)
+            | ("holdfast.v1.Policy", "Get")
             | ("holdfast.v1.Backup", "List" | "FindRevision" | "ReadKeys" | "ReadHistory")
             | ("holdfast.v1.Replication", "LostWrites") => Self::Stream(Stream::Read),
             _ => Unary::of(service, method).map_or(Self::Stream(Stream::Once), Self::Unary),
@@ -90,6 +92,11 @@ impl Method {
 }
 
 impl Unary {
+    /// Whether other applications may wait for the call.
+    pub(crate) fn is_release(self) -> bool {
+        matches!(self, Self::Unlock | Self::Resign | Self::Write(Write::LeaseRevoke))
+    }
+
     fn of(service: &str, method: &str) -> Option<Self> {
         Some(match (service, method) {
             ("etcdserverpb.KV", "Range") => Self::Range,
@@ -100,7 +107,8 @@ impl Unary {
             ("holdfast.v1.GuardedKv", "Put") => Self::Write(Write::GuardedPut),
             ("holdfast.v1.GuardedKv", "DeleteRange") => Self::Write(Write::GuardedDeleteRange),
             ("holdfast.v1.GuardedKv", "Txn") => Self::Write(Write::GuardedTxn),
-            ("etcdserverpb.Lease", "LeaseGrant" | "LeaseRevoke") => Self::Write(Write::Lease),
+            ("etcdserverpb.Lease", "LeaseGrant") => Self::Write(Write::LeaseGrant),
+            ("etcdserverpb.Lease", "LeaseRevoke") => Self::Write(Write::LeaseRevoke),
             ("etcdserverpb.Cluster", "MemberList") => Self::MemberList,
             ("etcdserverpb.Maintenance", "Alarm") => Self::Alarm,
             ("v3lockpb.Lock", "Unlock") => Self::Unlock,
@@ -108,8 +116,9 @@ impl Unary {
             ("v3electionpb.Election", "Proclaim") => Self::Proclaim,
             ("etcdserverpb.Lease", "LeaseTimeToLive") | ("v3electionpb.Election", "Leader") => Self::Lookup,
             ("etcdserverpb.Lease", "LeaseLeases")
-            | ("etcdserverpb.Auth", "Authenticate" | "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList")
-            | ("holdfast.v1.Policy", "Get") => Self::Read,
+            | ("etcdserverpb.Auth", "Authenticate" | "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList") => {
+                Self::Read
+            }
             ("etcdserverpb.Maintenance" | "holdfast.v1.Backup", "Status")
             | ("holdfast.v1.Migration" | "holdfast.v1.Replication", "Status")
             | ("holdfast.v1.Topology", "Topology" | "Describe")

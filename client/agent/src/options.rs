@@ -8,16 +8,16 @@ pub struct AgentOptions {
     /// Where applications reach this agent. A list of members has them as the client URLs of every member, so that a
     /// client that discovers members stays with the agent. Required.
     pub advertise_client_urls: Vec<String>,
-    /// Calls in progress, without streams.
+    /// Calls in progress, without streams. Urgent ones, such as the revocation of a lease, may be as many again.
     pub calls_max: usize,
-    /// Open streams, and calls that wait for a lock or an election.
+    /// Open streams, and calls that wait for a lock or an election. Keep-alive streams may be as many again.
     pub streams_max: usize,
     /// Watches on all streams together.
     pub watches_max: usize,
     /// The largest request. Members have their own limit.
     pub request_bytes_max: usize,
-    /// While requests and unsent responses take this much, new calls are rejected. Renewals never are. Watches may take
-    /// as much again.
+    /// For the requests and responses of calls. A request that does not fit is rejected, and a read is repeated later.
+    /// Watches may take as much again.
     pub memory_bytes_max: usize,
 }
 

@@ -57,7 +57,7 @@ async fn whole_response(
             Request::RequestDeleteRange(decode::<GuardedDeleteRangeRequest>(request)?.delete_range.unwrap_or_default())
         }
         Write::GuardedTxn => Request::RequestTxn(decode::<GuardedTxnRequest>(request)?.txn.unwrap_or_default()),
-        Write::Lease => return Ok(kept),
+        Write::LeaseGrant | Write::LeaseRevoke => return Ok(kept),
     };
     let mut response = match request {
         Request::RequestPut(_) => Response::ResponsePut(decode(kept)?),

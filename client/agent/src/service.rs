@@ -12,8 +12,6 @@ use holdfast_client::{Client, Error, Reason};
 use holdfast_proto::grpc_timeout::deadline_exceeded;
 use holdfast_proto::reason::Cause;
 use http::uri::PathAndQuery;
-use http_body::{Body as _, Frame};
-use http_body_util::{BodyStream, StreamBody};
 use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
@@ -22,10 +20,8 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::limits::{Limits, Reservation, Resource};
 use crate::locks::EnqueueOrder;
 use crate::methods::Method;
-use crate::{AgentOptions, AgentStats, Messages, locks, renewals, streams, unary};
-
-/// The server holds each frame of a response as a whole, and has its own limit for them.
-const SLICE_BYTES_MAX: usize = 256 * 1024;
+use crate::orphans::Orphans;
+use crate::{AgentOptions, AgentStats, Messages, bodies, locks, renewals, streams, unary};
 
 /// Serves etcd's gRPC API and that of Holdfast through a client. Cheap to clone.
 #[derive(Clone)]
@@ -34,10 +30,11 @@ pub struct Agent {
 }
 
 pub(crate) struct Shared {
-    relay: Relay,
+    relay: Arc<Relay>,
     pub(crate) options: AgentOptions,
     pub(crate) limits: Arc<Limits>,
     pub(crate) enqueue_order: EnqueueOrder,
+    pub(crate) orphans: Orphans,
     is_stopping: watch::Sender<bool>,
 }
 
@@ -56,9 +53,13 @@ impl Agent {
     /// [`Error::InvalidArgument`] for invalid options, or if the client has a login.
     pub fn new(client: Client, options: AgentOptions) -> Result<Self, Error> {
         options.check()?;
+        let limits = Limits::new(&options);
+        let of_responses = Arc::clone(&limits);
+        let admit_response = move |body| bodies::admit_incoming(body, &of_responses, usize::MAX);
         let shared = Shared {
-            relay: Relay::new(client)?,
-            limits: Limits::new(&options),
+            relay: Relay::new(client, Arc::new(admit_response))?,
+            limits,
+            orphans: Orphans::default(),
             options,
             enqueue_order: EnqueueOrder::default(),
             is_stopping: watch::Sender::new(false),
@@ -82,8 +83,9 @@ impl Agent {
     /// application does not read never ends, so this needs a timeout.
     pub async fn shut_down(&self) {
         self.shared.is_stopping.send_replace(true);
-        self.shared.limits.wait_until_unused(Resource::Calls).await;
-        self.shared.limits.wait_until_unused(Resource::Streams).await;
+        for resource in [Resource::Calls, Resource::UrgentCalls, Resource::Streams, Resource::KeepAliveStreams] {
+            self.shared.limits.wait_until_unused(resource).await;
+        }
     }
 
     /// Answers a gRPC call of any method.
@@ -98,7 +100,7 @@ impl Agent {
             let limits = Arc::clone(&agent.limits);
             let request = match method {
                 Method::Unary(_) | Method::Stream(_) | Method::Wait(_) => {
-                    request.map(|body| counted_request(body, &limits))
+                    request.map(|body| bodies::admit_incoming(body, &limits, agent.options.request_bytes_max))
                 }
                 Method::Watch | Method::KeepAlive | Method::Reflection => request,
             };
@@ -107,7 +109,7 @@ impl Agent {
                 AgentCall { agent: Arc::clone(&agent), path: path.clone(), caller }.serve(method, request.into_inner())
             });
             let response = grpc.streaming(serve, request).await;
-            Ok(response.map(|body| counted_response(body, limits)))
+            Ok(response.map(|body| bodies::count_outgoing(body, limits)))
         })
     }
 }
@@ -126,45 +128,6 @@ impl tower::Service<http::Request<Body>> for Agent {
     }
 }
 
-struct UnsentBytes {
-    data: Bytes,
-    _memory: Reservation,
-}
-
-impl AsRef<[u8]> for UnsentBytes {
-    fn as_ref(&self) -> &[u8] {
-        &self.data
-    }
-}
-
-/// Counts the bytes of a request while they arrive, and fails once the memory is exhausted.
-fn counted_request(body: Body, limits: &Arc<Limits>) -> Body {
-    let (mut memory, limits) = (limits.reserve_memory(0), Arc::clone(limits));
-    Body::new(StreamBody::new(BodyStream::new(body).map(move |frame| {
-        let frame = frame?;
-        limits.check(Resource::MemoryBytes)?;
-        memory.add(frame.data_ref().map_or(0, Bytes::len));
-        Ok::<_, Status>(frame)
-    })))
-}
-
-/// Counts the bytes of a response until the server has written them, and cuts them into slices.
-fn counted_response(body: Body, limits: Arc<Limits>) -> Body {
-    // An error in the headers must end the stream with them.
-    if body.is_end_stream() {
-        return body;
-    }
-    Body::new(StreamBody::new(BodyStream::new(body).flat_map(move |frame| {
-        let (mut unsent, other) = match frame.map(Frame::into_data) {
-            Ok(Ok(data)) => (Bytes::from_owner(UnsentBytes { _memory: limits.reserve_memory(data.len()), data }), None),
-            Ok(Err(trailers)) => (Bytes::new(), Some(Ok(trailers))),
-            Err(status) => (Bytes::new(), Some(Err(status))),
-        };
-        let slice = move || (!unsent.is_empty()).then(|| unsent.split_to(unsent.len().min(SLICE_BYTES_MAX)));
-        stream::iter(std::iter::from_fn(slice).map(|slice| Ok(Frame::data(slice))).chain(other))
-    })))
-}
-
 impl AgentCall {
     async fn serve(self, method: Method, requests: Streaming<Bytes>) -> Result<Response<Messages>, Status> {
         let limits = Arc::clone(&self.agent.limits);
@@ -174,8 +137,12 @@ impl AgentCall {
 
     async fn dispatch(self, method: Method, requests: Streaming<Bytes>) -> Result<Response<Messages>, Status> {
         let limits = &self.agent.limits;
-        let permit =
-            limits.admit(if matches!(method, Method::Unary(_)) { Resource::Calls } else { Resource::Streams })?;
+        let permit = limits.admit(match method {
+            Method::Unary(kind) if kind.is_release() || self.caller.is_urgent() => Resource::UrgentCalls,
+            Method::Unary(_) => Resource::Calls,
+            Method::KeepAlive => Resource::KeepAliveStreams,
+            Method::Stream(_) | Method::Wait(_) | Method::Watch | Method::Reflection => Resource::Streams,
+        })?;
         if *self.agent.is_stopping.borrow() {
             return Err(not_executed(Reason::Stopped.to_status()));
         }

@@ -1,17 +1,19 @@
 //! Calls with one response that the agent may repeat: reads, and writes that are safe to repeat.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::StreamExt as _;
 use holdfast_client::Reason;
 use holdfast_client::relay::{Answer, Caller, ReadKind, is_read_only};
 use holdfast_proto::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_proto::etcdserverpb::{
-    AlarmRequest, CompactionResponse, MemberListRequest, MemberListResponse, RangeRequest, TxnRequest,
+    AlarmRequest, CompactionRequest, CompactionResponse, MemberListRequest, MemberListResponse, RangeRequest,
+    TxnRequest,
 };
 use http::uri::PathAndQuery;
 use tonic::{Extensions, Response, Status};
 
-use crate::limits::Resource;
 use crate::methods::{MEMBER_LIST, Stream, Unary, Write};
 use crate::mutants::Mutant;
 use crate::service::AgentCall;
@@ -19,8 +21,8 @@ use crate::{decode, encode, locks, replay, streams};
 
 /// A larger transaction counts as a write without being decoded, which can take a hundred times its size.
 const DECODED_TXN_BYTES_MAX: usize = 64 * 1024;
-/// A larger response to a read is dropped while the agent's memory is exhausted.
-const SMALL_RESPONSE_BYTES_MAX: usize = 64 * 1024;
+/// How long a member may take to delete compacted history, if the caller has no deadline. As long as it allows itself.
+const PHYSICAL_COMPACTION_TIME: Duration = Duration::from_secs(3600);
 
 pub(crate) async fn serve(call: &AgentCall, method: Unary, request: Bytes) -> Result<Response<Bytes>, Status> {
     let kind = match method {
@@ -38,11 +40,7 @@ pub(crate) async fn serve(call: &AgentCall, method: Unary, request: Bytes) -> Re
         Unary::Resign => return Box::pin(locks::resign(call, request)).await,
         Unary::Proclaim => return Box::pin(locks::proclaim(call, request)).await,
     };
-    let answer = call.caller.read(&call.path, kind, request).await?;
-    if answer.message.len() > SMALL_RESPONSE_BYTES_MAX {
-        call.agent.limits.check(Resource::MemoryBytes)?;
-    }
-    Ok(to_response(answer))
+    call.caller.read(&call.path, kind, request).await.map(to_response)
 }
 
 pub(crate) fn range_kind(range: &RangeRequest) -> ReadKind {
@@ -60,7 +58,7 @@ fn is_read_only_txn(request: &Bytes) -> bool {
 /// Executes a write at most once, and returns its whole response.
 pub(crate) async fn write(caller: &Caller, path: &PathAndQuery, kind: Write, request: Bytes) -> Result<Answer, Status> {
     if Mutant::WriteRepeatedWithoutKey.is_active() {
-        let answer = Box::pin(caller.write_idempotent(path, request, Reason::KeyReused)).await?;
+        let answer = Box::pin(caller.write_idempotent(path, request, Reason::KeyReused, None)).await?;
         return answer.ok_or_else(|| Reason::KeyReused.to_status());
     }
     let answer = caller.write(path, request.clone()).await?;
@@ -91,7 +89,8 @@ async fn list_members(call: &AgentCall, request: Bytes) -> Result<Response<Bytes
 }
 
 async fn compact(call: &AgentCall, request: Bytes) -> Result<Response<Bytes>, Status> {
-    if let Some(answer) = call.caller.write_idempotent(&call.path, request, Reason::Compacted).await? {
+    let work_time = decode::<CompactionRequest>(request.clone())?.physical.then_some(PHYSICAL_COMPACTION_TIME);
+    if let Some(answer) = call.caller.write_idempotent(&call.path, request, Reason::Compacted, work_time).await? {
         return Ok(to_response(answer));
     }
     // An attempt without an answer has compacted the history. Any read has the header that is missing.

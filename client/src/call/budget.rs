@@ -83,6 +83,11 @@ impl RetryBudget {
         }
     }
 
+    /// For a client whose callers may all be in flight at its first failover.
+    pub(crate) fn fill(&self) {
+        self.balance.lock().credit = CREDIT_MAX;
+    }
+
     pub(crate) fn record_request(&self) {
         if self.balance.lock().count_request(rt::Instant::now()) {
             self.token_earned.notify_waiters();

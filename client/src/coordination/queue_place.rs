@@ -22,7 +22,7 @@ pub(crate) struct QueuePlace<'a> {
 }
 
 impl QueuePlace<'_> {
-    /// Waits until the key is the oldest, through an outage of any length. Returns the header of the read that shows it.
+    /// Waits until the key is the oldest, through any outage. Returns the header of the read that shows it.
     pub(crate) async fn wait_until_first(&self) -> Result<ResponseHeader, Error> {
         loop {
             let RangeResponse { header, kvs, .. } = match self.read_queue().await {
@@ -51,7 +51,7 @@ impl QueuePlace<'_> {
         Error::LockLost { key: self.key.escape_ascii().to_string() }
     }
 
-    pub(crate) fn is_in(&self, kvs: &[KeyValue]) -> bool {
+    pub(super) fn is_in(&self, kvs: &[KeyValue]) -> bool {
         kvs.iter().any(|kv| kv.key == self.key && kv.create_revision == self.created)
     }
 
@@ -66,7 +66,7 @@ impl QueuePlace<'_> {
     }
 
     /// Waits until the key is deleted, or until the queue must be read again for another reason.
-    async fn wait_until_deleted(&self, ahead: KeyValue, from: i64) -> Result<(), Error> {
+    pub(crate) async fn wait_until_deleted(&self, ahead: KeyValue, from: i64) -> Result<(), Error> {
         let watch = self.client.watch(ahead.key).start_revision(from).without_puts().await;
         let mut updates = match watch {
             Ok(updates) => updates,

@@ -8,8 +8,10 @@ use holdfast_proto::metadata::REQUIRE_LEADER;
 use http::uri::PathAndQuery;
 use parking_lot::Mutex;
 use prost::Message as _;
+use tonic::body::Body;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Response, Status};
+use tower::ServiceExt as _;
 
 use super::codec::{self, BytesCodec};
 use super::{Caller, status};
@@ -17,7 +19,7 @@ use crate::call::{HasHeader, Route};
 use crate::client::RequestSettings;
 use crate::connection::endpoints::Target;
 use crate::retry::RequestKind;
-use crate::{Priority, Reason, rt};
+use crate::{Channel, Priority, Reason, rt};
 
 /// A call ends a twentieth of its time before the caller's deadline, up to this long, so that the caller gets the
 /// reason and not only its own timeout.
@@ -78,7 +80,7 @@ impl Caller {
     pub async fn read(&self, path: &PathAndQuery, kind: ReadKind, request: Bytes) -> Result<Answer, Status> {
         let target = match kind {
             ReadKind::Point | ReadKind::Range => self.near_target(Target::Any).await,
-            // Writes go to the leader, so there a caller reads its own, as it would with one member.
+            // At the leader a caller reads its own writes, as it would with one member. A zone gives that up.
             ReadKind::Serializable => self.near_target(Target::Leader).await,
             ReadKind::Renewal => Target::Leader,
         };
@@ -105,7 +107,7 @@ impl Caller {
     }
 
     /// Sends a write whose second execution changes nothing, and is rejected with `if_repeated`. Returns `None` if that
-    /// rejection follows an attempt without an answer.
+    /// rejection follows an attempt without an answer. With `work_time`, a member may take that long.
     ///
     /// # Errors
     /// As for [`write`](Self::write).
@@ -114,8 +116,9 @@ impl Caller {
         path: &PathAndQuery,
         request: Bytes,
         if_repeated: Reason,
+        work_time: Option<Duration>,
     ) -> Result<Option<Answer>, Status> {
-        let route = Route { is_idempotent: true, ..Route::write() };
+        let route = Route { is_idempotent: true, timeout: work_time, is_scan: work_time.is_some(), ..Route::write() };
         let settings = RequestSettings { key: None, ..self.client.settings.clone() };
         let Failed { status, failures } = match self.send(path, route, settings, request).await {
             Ok(answer) => return Ok(Some(answer)),
@@ -134,11 +137,18 @@ impl Caller {
     ) -> Result<Answer, Failed> {
         settings.deadline = self.deadline.map(|end| end - (rt::time_until(end) / 20).min(ANSWER_MARGIN_MAX));
         // Such a caller gets the error of a missing quorum after the usual time, also if its deadline is later.
-        route.is_scan = self.requires_leader();
+        route.is_scan |= self.requires_leader();
+        self.record_token_use();
+        // The response of a write cannot be requested again.
+        let limit = (route.request_kind == RequestKind::Read).then_some(&self.relay.response_limit);
         let client = self.client.with_settings(settings);
         let failures = Mutex::new(Vec::new());
         let (options, kept) = (&client.core.options, &failures);
-        let attempt = move |channel, request: tonic::Request<Bytes>| async move {
+        let attempt = move |mut channel: Channel, request: tonic::Request<Bytes>| async move {
+            if let Some(limit) = limit.cloned() {
+                channel =
+                    Channel::new(channel.map_response(move |response: http::Response<Body>| response.map(&*limit)));
+            }
             let mut grpc = codec::ready(channel, options).await?;
             let result = grpc.unary(request, path.clone(), BytesCodec).await;
             result.map(|response| to_answer(path, response)).inspect_err(|failure| {
@@ -153,7 +163,7 @@ impl Caller {
         let failures = failures.into_inner();
         let answer = result.map_err(|error| Failed { status: status::from_error(&error, &failures), failures })?;
         if let Some(header) = &answer.header {
-            self.floor.lock().record(header, rt::Instant::now());
+            self.relay.floor.lock().record(header, rt::Instant::now());
         }
         Ok(answer)
     }
@@ -161,10 +171,10 @@ impl Caller {
 
 fn to_answer(path: &PathAndQuery, response: Response<Bytes>) -> Response<Answer> {
     let metadata = codec::end_to_end(response.metadata());
-    response.map(|message| {
+    response.map(|bytes| {
         let has_header = PATHS_WITH_HEADER.iter().any(|prefix| path.path().starts_with(prefix));
-        let header = message.strip_prefix(&[HEADER_KEY]).filter(|_| has_header);
+        let header = bytes.strip_prefix(&[HEADER_KEY]).filter(|_| has_header);
         let header = header.and_then(|header| ResponseHeader::decode_length_delimited(header).ok());
-        Answer { metadata, message, header }
+        Answer { metadata, message: bytes, header }
     })
 }

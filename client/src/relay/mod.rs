@@ -24,6 +24,7 @@ use holdfast_proto::metadata::{
     IDEMPOTENCY_KEY, IDEMPOTENCY_TTL, IDEMPOTENCY_TTL_S, PRIORITY, REQUIRE_LEADER, TOKEN_FIELDS,
 };
 use parking_lot::Mutex;
+use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 
 pub use self::call::{Answer, ReadKind, is_read_only};
@@ -31,7 +32,7 @@ pub use self::codec::BytesCodec;
 pub use self::floor::RevisionFloor;
 pub use self::status::{for_caller, is_outcome_unknown, is_passing, is_token_error, not_executed, outcome_unknown};
 pub use self::stream::{Expect, Resumption, StreamKind, Upstream, passing_cancellation};
-use self::tokens::Tokens;
+use self::tokens::{Token, Tokens};
 use crate::call::idempotency::CallerKey;
 use crate::client::{RequestSettings, TIMEOUT_MAX};
 use crate::connection::endpoints::Target;
@@ -42,29 +43,35 @@ pub mod rt {
     pub use crate::rt::{Instant, Task, sleep, sleep_until, spawn, spawn_detached, time_until, timeout};
 }
 
+/// Wraps the body of a response to a read, so that its bytes can be limited while they arrive.
+pub type ResponseLimit = Arc<dyn Fn(Body) -> Body + Send + Sync>;
+
 /// What all callers share.
 pub struct Relay {
     client: Client,
     tokens: Tokens,
-    floor: Arc<Mutex<floor::NewestRevision>>,
+    floor: Mutex<floor::NewestRevision>,
+    response_limit: ResponseLimit,
 }
 
 /// The sender of one call: its metadata, its deadline and its idempotency keys.
 #[derive(Clone)]
 pub struct Caller {
+    relay: Arc<Relay>,
     client: Client,
+    token: Option<Arc<Token>>,
     deadline: Option<rt::Instant>,
-    floor: Arc<Mutex<floor::NewestRevision>>,
 }
 
 impl Relay {
     /// # Errors
     /// [`Error::InvalidArgument`] if the client has a login, which would replace the token of every caller.
-    pub fn new(client: Client) -> Result<Self, Error> {
+    pub fn new(client: Client, response_limit: ResponseLimit) -> Result<Arc<Self>, Error> {
         if client.core.has_identity() {
             return Err(Error::InvalidArgument("an agent takes no login: its callers log in themselves".into()));
         }
-        Ok(Self { client, tokens: Tokens::default(), floor: Arc::default() })
+        client.core.budget.fill();
+        Ok(Arc::new(Self { client, tokens: Tokens::default(), floor: Mutex::default(), response_limit }))
     }
 
     /// The client that sends the calls.
@@ -75,28 +82,44 @@ impl Relay {
 
     /// The sender of a call that has arrived now, with this metadata.
     #[must_use]
-    pub fn caller(&self, metadata: &MetadataMap) -> Caller {
+    pub fn caller(self: &Arc<Self>, metadata: &MetadataMap) -> Caller {
         let timeout = holdfast_proto::grpc_timeout::timeout_of(metadata.as_ref());
         let text = |name| metadata.get(name).and_then(|value| value.to_str().ok());
         // The member validates both values.
         let priority = [Priority::P0, Priority::P2].into_iter().find(|it| text(PRIORITY) == Some(it.name()));
         let ttl_s = text(IDEMPOTENCY_TTL).and_then(|text| text.parse().ok()).unwrap_or(IDEMPOTENCY_TTL_S);
-        let settings = RequestSettings {
-            priority,
-            key: metadata.contains_key(IDEMPOTENCY_KEY).then(|| CallerKey::relayed(ttl_s)),
-            keys: self.tokens.record_use(&self.client, metadata),
-            metadata: Some(Arc::new(codec::end_to_end(metadata))),
-            ..RequestSettings::default()
-        };
+        let key = metadata.contains_key(IDEMPOTENCY_KEY).then(|| CallerKey::relayed(ttl_s));
+        let mut relayed = codec::end_to_end(metadata);
+        if key.is_none() {
+            // It would shorten the life of the relay's own keys.
+            relayed.remove(IDEMPOTENCY_TTL);
+        }
+        let token = self.tokens.find(metadata);
+        let keys = token.as_ref().map(|token| Arc::clone(&token.keys));
+        let settings = RequestSettings { priority, key, keys, metadata: Some(Arc::new(relayed)), ..Default::default() };
         Caller {
+            relay: Arc::clone(self),
             client: self.client.with_settings(settings),
+            token,
             deadline: timeout.map(|timeout| rt::Instant::now() + timeout.min(TIMEOUT_MAX)),
-            floor: Arc::clone(&self.floor),
         }
     }
 }
 
 impl Caller {
+    /// Records that the caller still uses its token, which keeps it valid on all members. Each call does that too.
+    pub fn record_token_use(&self) {
+        if let (Some(token), Some(metadata)) = (&self.token, &self.client.settings.metadata) {
+            token.record_use(&self.relay.client, metadata);
+        }
+    }
+
+    /// Whether the call has the priority that is rejected last.
+    #[must_use]
+    pub fn is_urgent(&self) -> bool {
+        self.client.settings.priority == Some(Priority::P0)
+    }
+
     /// `None` if the caller has set no timeout.
     #[must_use]
     pub fn deadline(&self) -> Option<rt::Instant> {
@@ -119,14 +142,14 @@ impl Caller {
     /// The newest revision that a caller of this relay has just got.
     #[must_use]
     pub fn revision_floor(&self) -> RevisionFloor {
-        self.floor.lock().floor(rt::Instant::now())
+        self.relay.floor.lock().floor(rt::Instant::now())
     }
 
     /// A sender whose calls each get `timeout`, or the client's `request_timeout`, instead of the caller's deadline.
     #[must_use]
     pub fn with_timeout(&self, timeout: Option<Duration>) -> Self {
         let settings = RequestSettings { timeout, ..self.client.settings.clone() };
-        Self { client: self.client.with_settings(settings), deadline: None, floor: Arc::clone(&self.floor) }
+        Self { client: self.client.with_settings(settings), deadline: None, ..self.clone() }
     }
 
     /// A sender for the steps of a lock or an election. It has the caller's token and deadline, and the highest

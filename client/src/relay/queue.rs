@@ -10,8 +10,10 @@ use crate::coordination::lock_queue::queue_prefix;
 use crate::coordination::queue_place::QueuePlace;
 use crate::{Error, Reason, rt};
 
-/// Between two reads of the waiter's own key, which ends with its lease.
-const OWN_KEY_INTERVAL: Duration = Duration::from_secs(1);
+/// A wait that is shorter does not check the waiter's own key, which ends with its lease. Also between two checks.
+const OWN_KEY_DELAY: Duration = Duration::from_secs(1);
+/// How long that key is watched before it is read again, which counts as a use of the caller's token.
+const OWN_KEY_WATCH_TIME: Duration = Duration::from_secs(20);
 
 impl Caller {
     /// Waits until `key`, with the create revision `created`, is the oldest key of the queue `name`. Returns the header
@@ -24,19 +26,25 @@ impl Caller {
         let waited = tokio::select! {
             biased;
             waited = place.wait_until_first() => waited,
-            error = wait_until_lost(&place) => Err(error),
+            error = self.wait_until_lost(&place) => Err(error),
         };
         waited.map_err(|error| to_status(&error))
     }
-}
 
-async fn wait_until_lost(place: &QueuePlace<'_>) -> Error {
-    loop {
-        rt::sleep(OWN_KEY_INTERVAL).await;
-        match place.client.get(place.key).keys_only().await {
-            Ok(answer) if !place.is_in(&answer.kvs) => return place.lost(),
-            Ok(_) | Err(Error::Unavailable { .. }) => {}
-            Err(error) => return error,
+    async fn wait_until_lost(&self, place: &QueuePlace<'_>) -> Error {
+        loop {
+            rt::sleep(OWN_KEY_DELAY).await;
+            self.record_token_use();
+            let mut answer = match place.client.get(place.key).keys_only().await {
+                Ok(answer) => answer,
+                Err(Error::Unavailable { .. }) => continue,
+                Err(error) => return error,
+            };
+            let Some(own) = answer.kvs.pop().filter(|kv| kv.create_revision == place.created) else {
+                return place.lost();
+            };
+            let deleted = place.wait_until_deleted(own, answer.header.unwrap_or_default().revision + 1);
+            let _next_read_decides = rt::timeout(OWN_KEY_WATCH_TIME, deleted).await;
         }
     }
 }

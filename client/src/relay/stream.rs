@@ -14,7 +14,7 @@ use tonic::{Status, Streaming};
 use super::Caller;
 use super::codec::{self, BytesCodec};
 use crate::client_core::ClientCore;
-use crate::connection::endpoints::{Connection, Endpoint, Target};
+use crate::connection::endpoints::{Claim, Connection, Endpoint, Target};
 use crate::connection::silence::{self, Wait};
 use crate::keys::watch::position::{self, Step};
 use crate::retry::{self, Backoff};
@@ -104,6 +104,12 @@ impl Upstream {
     #[must_use]
     pub fn metadata(&self) -> &MetadataMap {
         &self.metadata
+    }
+
+    /// Whether the member's progress of a whole watch stream is known not to overtake events, as it can in old etcd.
+    #[must_use]
+    pub fn has_ordered_progress(&self) -> bool {
+        matches!(self.slot.claim(), Claim::Primary { .. })
     }
 
     /// The next message, or `None` at the regular end. Cancel-safe.

@@ -26,32 +26,38 @@ const SHOW_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct Tokens {
-    by_digest: Mutex<BTreeMap<[u8; 32], TokenUse>>,
+    /// With the time of the last call.
+    by_digest: Mutex<BTreeMap<[u8; 32], (Arc<Token>, rt::Instant)>>,
 }
 
-struct TokenUse {
-    keys: Arc<KeySource>,
-    used_at: rt::Instant,
-    shown_at: rt::Instant,
+pub(super) struct Token {
+    pub(super) keys: Arc<KeySource>,
+    shown_at: Mutex<rt::Instant>,
 }
 
 impl Tokens {
-    /// Returns the source of keys for the token in `metadata`. `None` without a token.
-    pub(super) fn record_use(&self, client: &Client, metadata: &MetadataMap) -> Option<Arc<KeySource>> {
+    /// `None` if `metadata` has no token.
+    pub(super) fn find(&self, metadata: &MetadataMap) -> Option<Arc<Token>> {
         let (digest, now) = (digest_of(metadata)?, rt::Instant::now());
         let mut by_digest = self.by_digest.lock();
         if by_digest.len() >= TOKENS_MAX && !by_digest.contains_key(&digest) {
-            let oldest = by_digest.iter().min_by_key(|(_, token)| token.used_at).map(|(digest, _)| *digest);
+            let oldest = by_digest.iter().min_by_key(|(_, (_, called_at))| *called_at).map(|(digest, _)| *digest);
             by_digest.retain(|digest, _| Some(*digest) != oldest);
         }
-        let unused = || TokenUse { keys: Arc::default(), used_at: now, shown_at: now };
-        let token = by_digest.entry(digest).or_insert_with(unused);
-        token.used_at = now;
-        if now.saturating_duration_since(token.shown_at) >= SHOW_INTERVAL {
-            token.shown_at = now;
+        let new = || (Arc::new(Token { keys: Arc::default(), shown_at: Mutex::new(now) }), now);
+        let (token, called_at) = by_digest.entry(digest).or_insert_with(new);
+        *called_at = now;
+        Some(Arc::clone(token))
+    }
+}
+
+impl Token {
+    pub(super) fn record_use(&self, client: &Client, metadata: &MetadataMap) {
+        let mut shown_at = self.shown_at.lock();
+        if shown_at.elapsed() >= SHOW_INTERVAL {
+            *shown_at = rt::Instant::now();
             rt::spawn_detached(show_to_members(client.clone(), super::token_of(metadata)));
         }
-        Some(Arc::clone(&token.keys))
     }
 }
 

@@ -105,16 +105,22 @@ impl WatchTask {
             () = rt::sleep_until(progress_due) => {
                 self.progress_requested_at = rt::Instant::now();
                 self.watchers.request_progress();
+                // The next member must accept the token.
+                self.call.caller.record_token_use();
                 Ok(())
             }
-            Some(request) = self.requests.next(), if self.watchers.accepts_requests() => self.handle_request(request).await,
+            Some(request) = self.requests.next(), if self.watchers.accepts_requests() => {
+                self.handle_request(request).await
+            }
             response = member.responses.next(expect) => {
                 let handled = response.and_then(|response| {
                     let response: WatchResponse = decode(response.ok_or_else(|| Reason::UpstreamLost.to_status())?)?;
                     member.responses.record_header(response.header.as_ref());
+                    self.watchers.has_ordered_progress = member.responses.has_ordered_progress();
                     self.watchers.handle_response(response).map_err(|failure| member.responses.record_failure(failure))
                 });
                 match handled {
+                    Ok(()) if self.watchers.is_resuming() => Ok(()),
                     Ok(()) => {
                         self.resumption.reset();
                         Ok(())
@@ -204,14 +210,14 @@ impl WatchTask {
         for response in std::mem::take(&mut self.watchers.to_caller) {
             let message = encode(&response);
             drop(response);
-            let _memory = self.call.agent.limits.reserve_memory(message.len());
+            let _memory = self.call.agent.limits.reserve(Resource::WatchQueueBytes, message.len());
             let _space = self.wait_for_space(message.len()).await;
             let _application_gone = self.queue.send(Ok(QueuedResponse { message, _space, _memory }));
         }
     }
 
     async fn wait_for_space(&mut self, bytes: usize) -> OwnedSemaphorePermit {
-        let is_short = self.call.agent.limits.is_exhausted(Resource::MemoryBytes);
+        let is_short = self.call.agent.limits.is_exhausted(Resource::WatchQueueBytes);
         let needed = if is_short { QUEUE_BYTES_MAX } else { (bytes + RESPONSE_OVERHEAD_BYTES).min(QUEUE_BYTES_MAX) };
         let mut space = std::pin::pin!(Arc::clone(&self.queue_space).acquire_many_owned(needed as u32));
         let space = match rt::timeout(FULL_QUEUE_TIMEOUT, space.as_mut()).await {

@@ -145,6 +145,8 @@ fn progress_that_the_application_has_not_requested_only_moves_the_watches() {
     let mut stream = Stream::with_one_watch();
     stream.create(0, 100);
     stream.receive([created(1, 10)]);
+    assert_eq!(stream.receive([progress(STREAM_ID, 50)]), NOTHING);
+    stream.watchers.has_ordered_progress = true;
     assert_eq!(stream.receive([progress(STREAM_ID, 40)]), NOTHING);
     assert_eq!(stream.fail_over(), ["0 from 41", "1 from 100"]);
 }

@@ -38,6 +38,8 @@ const LAGGING_PROGRESS_INTERVAL: Duration = Duration::from_millis(2);
 pub(super) struct Watchers {
     pub(super) to_member: Vec<WatchRequest>,
     pub(super) to_caller: Vec<WatchResponse>,
+    /// In old versions of etcd, the progress of a stream can overtake events. A watch must not continue from there.
+    pub(super) has_ordered_progress: bool,
     limits: Arc<Limits>,
     /// The watches that the application knows as created.
     active: BTreeMap<i64, Box<Watcher>>,
@@ -84,6 +86,7 @@ impl Watchers {
         Self {
             to_member: Vec::new(),
             to_caller: Vec::new(),
+            has_ordered_progress: false,
             limits,
             active: BTreeMap::new(),
             unanswered: VecDeque::new(),
@@ -105,6 +108,11 @@ impl Watchers {
     /// False while a rejection waits for its place, because rejections have no limit of their own.
     pub(super) fn accepts_requests(&self) -> bool {
         !matches!(self.unanswered.back(), Some(Creation::OverLimit))
+    }
+
+    /// Whether the member lacks a watch that the application knows as created.
+    pub(super) fn is_resuming(&self) -> bool {
+        matches!(self.unanswered.front(), Some(Creation::Resumed(_)))
     }
 
     pub(super) fn expects_answer(&self) -> bool {
@@ -295,12 +303,13 @@ impl Watchers {
     }
 
     fn handle_stream_progress(&mut self, response: WatchResponse) {
-        let lacks_watches = matches!(self.unanswered.front(), Some(Creation::Resumed(_)));
-        if response.canceled || lacks_watches {
+        if response.canceled || self.is_resuming() {
             return;
         }
         let header = response.header.unwrap_or_default();
-        self.active.values_mut().for_each(|watcher| watcher.advance_to(header.revision));
+        if self.has_ordered_progress {
+            self.active.values_mut().for_each(|watcher| watcher.advance_to(header.revision));
+        }
         let Some(progress) = self.progress.as_mut().filter(|progress| progress.unanswered_creations == 0) else {
             return;
         };
@@ -335,8 +344,8 @@ impl Watcher {
         self.fragments.extend(Some(response).filter(|response| !response.events.is_empty()));
         let Some(last) = self.fragments.last_mut().filter(|_| is_last) else { return Vec::new() };
         last.fragment = false;
-        // Not the maximum: in etcd before 3.5.13, the progress of a stream can overtake events.
-        self.request.start_revision = last.events.last().map_or(0, revision_of) + 1;
+        let revision = last.events.last().map_or(0, revision_of);
+        self.advance_to(revision);
         std::mem::take(&mut self.fragments)
     }
 }
