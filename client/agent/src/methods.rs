@@ -116,9 +116,8 @@ impl Unary {
             ("v3electionpb.Election", "Proclaim") => Self::Proclaim,
             ("etcdserverpb.Lease", "LeaseTimeToLive") | ("v3electionpb.Election", "Leader") => Self::Lookup,
             ("etcdserverpb.Lease", "LeaseLeases")
-            | ("etcdserverpb.Auth", "Authenticate" | "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList") => {
-                Self::Read
-            }
+            | ("etcdserverpb.Auth", "Authenticate" | "AuthStatus")
+            | ("etcdserverpb.Auth", "UserGet" | "UserList" | "RoleGet" | "RoleList") => Self::Read,
             ("etcdserverpb.Maintenance" | "holdfast.v1.Backup", "Status")
             | ("holdfast.v1.Migration" | "holdfast.v1.Replication", "Status")
             | ("holdfast.v1.Topology", "Topology" | "Describe")
