@@ -16,7 +16,7 @@ spec:
             - agent
             - --endpoints=https://holdfast-0:2379,https://holdfast-1:2379,https://holdfast-2:2379
             - --cacert=/etc/holdfast-agent/ca.crt
-            # For the kubelet and Prometheus. It passes no call on.
+            # For the kubelet and Prometheus. It serves no keys.
             - --listen-metrics-urls=http://0.0.0.0:23791
           env:
             # Kubernetes 1.35 sets this label. Without it, the agent prefers no zone.

@@ -14,6 +14,7 @@
 //! - No other folder may use the client (`node/tests/tidy/importers.rs`).
 
 mod loops;
+mod readiness;
 mod settings;
 
 use std::path::Path;
@@ -35,8 +36,6 @@ use crate::{admin, api, gateway, net};
 
 /// Timeout for the calls in progress at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The relay holds messages in a quarter of the memory, which a member has for its state.
-const RELAY_MEMORY_DIVISOR: usize = 4;
 
 #[derive(Debug, thiserror::Error)]
 pub enum AgentStartError {
@@ -79,6 +78,7 @@ impl Agent {
         tracing::info!(
             urls = settings.listen_client_urls.join(","),
             endpoints = settings.upstream.endpoints.join(","),
+            lent_certificate = settings.upstream.key_pair.as_ref().map(|pair| pair.certificate.display().to_string()),
             version = api::HOLDFAST_VERSION,
             "agent started"
         );
@@ -99,7 +99,7 @@ fn relay(settings: &AgentSettings, connector: Arc<dyn Connector>) -> Result<Rela
     let options = AgentOptions {
         advertise_client_urls: settings.advertise_client_urls.clone(),
         request_bytes_max: api::message_bytes_max(&settings.limits),
-        memory_bytes_max: settings.limits.memory.limit_bytes() / RELAY_MEMORY_DIVISOR,
+        memory_bytes_max: settings.relay_bytes_max(),
         ..AgentOptions::default()
     };
     Relay::new(client, options)
@@ -131,15 +131,10 @@ fn client_handler(
 }
 
 fn probe_routes(relay: &Relay, metrics: &AgentMetrics) -> axum::Router {
-    let client = relay.client().clone();
-    let read = move || {
-        let client = client.clone();
-        // The only linearizable read that needs no login.
-        async move { client.auth_status().await.map(drop).map_err(|error| error.to_string()) }
-    };
+    let quorum = readiness::QuorumCheck::new(relay.client().clone());
     let relay = relay.clone();
     let metrics = metrics.clone();
-    admin::agent_routes(read, move || metrics.render(&gauges(relay.stats())))
+    admin::agent_routes(move || quorum.run(), move || metrics.render(&gauges(relay.stats())))
 }
 
 fn gauges(stats: AgentStats) -> AgentGauges {

@@ -26,7 +26,7 @@ pub struct AgentSettings {
 }
 
 /// How the agent reaches the cluster.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct UpstreamSettings {
     pub endpoints: Vec<String>,
     pub zone: Option<String>,
@@ -37,7 +37,8 @@ pub struct UpstreamSettings {
     pub skips_verification: bool,
     /// `None`: the endpoints never change.
     pub sync_interval: Option<Duration>,
-    pub response_bytes_max: usize,
+    /// `None`: as much as the memory allows.
+    pub response_bytes_max: Option<usize>,
 }
 
 impl AgentSettings {
@@ -60,29 +61,20 @@ impl AgentSettings {
         Arc::new(TcpConnector::new(self.client_options()))
     }
 
+    /// For the messages that are being passed on: a quarter of the memory, as much as a member has for its state.
+    pub(super) fn relay_bytes_max(&self) -> usize {
+        self.limits.memory.limit_bytes() / 4
+    }
+
     pub(super) fn client_options(&self) -> Options {
         let upstream = &self.upstream;
         Options {
             request_timeout: Duration::from_millis(self.limits.request_deadline_ms),
             endpoint_sync_interval: upstream.sync_interval,
             tls: upstream.has_tls_settings().then(|| upstream.tls()),
-            response_bytes_max: upstream.response_bytes_max,
+            response_bytes_max: upstream.response_bytes_max.unwrap_or(usize::MAX).min(self.relay_bytes_max()),
             zone: upstream.zone.clone(),
             ..holdfast_agent::client_options()
-        }
-    }
-}
-
-impl Default for UpstreamSettings {
-    fn default() -> Self {
-        Self {
-            endpoints: Vec::new(),
-            zone: None,
-            trusted_ca_file: None,
-            key_pair: None,
-            skips_verification: false,
-            sync_interval: None,
-            response_bytes_max: holdfast_agent::client_options().response_bytes_max,
         }
     }
 }

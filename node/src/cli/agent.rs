@@ -40,6 +40,8 @@ pub fn run(matches: &ArgMatches) -> u8 {
 }
 
 pub fn run_agent(config: AgentConfig, compat_mode: CompatMode) -> u8 {
+    // The agent's only files are its Unix sockets. Applications of other users reach them through its group.
+    rustix::process::umask(0o007.into());
     allocator::start_purging();
     if let Err(error) = logging::install(&config.log, "agent") {
         print::error(&format!("holdfast: log setup failed: {error}"));

@@ -1,5 +1,7 @@
 //! TLS on both sides of the agent, set up as for a Kubernetes API server.
 
+use std::os::unix::fs::PermissionsExt as _;
+
 use holdfast_client::{Client, Options};
 use holdfast_jepsen::testbed::process::{AgentProcess, command, holdfast_bin};
 
@@ -34,6 +36,8 @@ async fn agent_lends_its_certificate_only_to_callers_of_the_same_user() {
     let url = format!("https://{}", agent.address());
     let as_root: Client = client_of(&url, Options { tls: Some(fixture.tls_as(&other_root)), ..Options::default() });
     as_root.put("key", "value").await.expect("the agent's certificate is root's");
+    let mode = std::fs::metadata(fixture.path("agent.sock")).expect("a socket").permissions().mode();
+    assert_eq!(mode & 0o777, 0o770);
     let over_socket = client_of(&socket, Options::default());
     assert_eq!(over_socket.get("key").await.expect("a local caller acts as root").kvs[0].value, "value");
 

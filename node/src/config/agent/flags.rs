@@ -8,10 +8,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use clap::{Arg, Args, Command};
-use holdfast_proto::text::size_text;
 
 use super::addresses;
-use crate::agent::UpstreamSettings;
 use crate::config::flags::Flags;
 use crate::config::table::{FlagSpec, with_go_syntax};
 use crate::config::values::{bytes, duration, path};
@@ -52,10 +50,9 @@ pub(super) struct UpstreamFlags {
     /// Accept any certificate of a member; for trials only
     #[arg(long, default_value_t = false)]
     pub insecure_skip_tls_verify: Switch,
-    /// Maximum size of a member's response
+    /// Maximum size of a member's response [default, and at most: a quarter of --max-memory-bytes]
     #[arg(long, value_name = "SIZE", value_parser = bytes(1, u32::MAX.into()))]
-    #[arg(default_value = size_text(UpstreamSettings::default().response_bytes_max as u64))]
-    pub max_response_bytes: u64,
+    pub max_response_bytes: Option<u64>,
 }
 
 /// All settings of the agent, in the order of the help.

@@ -64,6 +64,9 @@ pub fn resolve(flags: &[(&str, String)], environment: &BTreeMap<String, String>)
         keepalive: keepalive(&shared.limits),
     };
     reject_unknown_callers(&settings)?;
+    if settings.upstream.skips_verification {
+        warnings.push("--insecure-skip-tls-verify: any server can pose as a member; use --cacert".to_owned());
+    }
     warnings.extend(memory_warning(&settings.limits));
     Ok(AgentConfig { settings, log: logging::log(&shared.logging), warnings })
 }
@@ -104,7 +107,7 @@ fn upstream_settings(flags: UpstreamFlags, shared: &Flags) -> Result<UpstreamSet
         key_pair,
         skips_verification: flags.insecure_skip_tls_verify,
         sync_interval: Some(flags.endpoints_auto_sync_interval).filter(|interval| !interval.is_zero()),
-        response_bytes_max: flags.max_response_bytes as usize,
+        response_bytes_max: flags.max_response_bytes.map(|bytes| bytes as usize),
     };
     match upstream.endpoints.iter().find(|url| url.starts_with("http://")) {
         Some(url) if upstream.has_tls_settings() => conflict(format!(
@@ -129,7 +132,7 @@ fn port_tls(flags: &Flags, own: &Addresses, warnings: &mut Vec<String>) -> Resul
     tls::tls(flags, own, std::iter::empty(), warnings)
 }
 
-/// The ports for metrics pass no call on, so they may be open.
+/// The ports for metrics serve no keys, so they may be open.
 fn reject_unknown_callers(settings: &AgentSettings) -> Result<(), ConfigError> {
     if settings.upstream.key_pair.is_none() {
         return Ok(());
