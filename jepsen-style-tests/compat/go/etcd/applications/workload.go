@@ -22,8 +22,8 @@ const (
 	// Exists throughout. aetcd shows the revision of a transaction only with a key that it has read.
 	firstKey = AppPrefix + "first"
 
-	operationInterval = 50 * time.Millisecond
-	lockInterval      = 300 * time.Millisecond
+	operationInterval = 200 * time.Millisecond
+	lockInterval      = time.Second
 )
 
 type delays struct {
