@@ -179,9 +179,11 @@ func TestRateLimit(t *testing.T) {
 	succeed(t, func() *exec.Cmd {
 		return ctl(cluster, "limits", "set", "--prefix", "app/", "--requests-per-second", "50")
 	})
+	// An agent would repeat the rejected call until it succeeds.
+	direct := cluster.client(at(cluster.Endpoints...))
 	var err error
 	for err == nil {
-		_, err = c.Get(ctx, "app/k")
+		_, err = direct.Get(ctx, "app/k")
 	}
 	if !errors.Is(err, rpctypes.ErrTooManyRequests) {
 		t.Errorf("not ErrTooManyRequests: %v", err)
