@@ -205,12 +205,13 @@
 //! - When any answer is late, the client pings the member. A member is *silent* if it does not answer in time, or has
 //!   lost touch with the others, while another member does better. Its reads, writes with a key, watches, renewals and
 //!   waits for locks then move, and it gets no new calls until it answers again.
-//! - A write without a key is sent once. If its member freezes, it ends with [`Error::OutcomeUnknown`].
+//! - A write that needs a key and has none is sent once. If its member freezes, it ends with [`Error::OutcomeUnknown`].
 //! - While a watch waits, its member is pinged four times a second. So a client that only watches leaves a frozen
 //!   member, or one that is cut off, within a second. A client that waits for nothing sends no such pings.
+//!   Late calls cause up to 40 a second, and each second copy of a write one more. The retry budget counts no pings.
 //!
 //! A serializable read that moves may see an older state than the one before it. With etcd, all of this applies except
-//! to writes, which have no keys there.
+//! to writes, which have no keys there. If etcd demands a login, pings find only a member that is frozen.
 //!
 //! # A primary and its secondaries
 //!

@@ -61,8 +61,12 @@ async fn run(cli: Cli) -> Result<(), Failure> {
     let has_key = cli.globals.request.has_key();
     let session = Session::open(cli.globals)?;
     commands::execute(&session, cli.command).await?;
-    if has_key && session.client.stats().replays > 0 {
-        failure::warn("Note: executed earlier with this idempotency key; this is the response of that time");
+    let stats = session.client.stats();
+    if has_key && stats.replays > 0 {
+        let by = if stats.hedges + stats.retries > 0 { ", perhaps by this command's first attempt" } else { "" };
+        failure::warn(&format!(
+            "Note: executed earlier with this idempotency key{by}; this is the response of that time"
+        ));
     }
     Ok(())
 }

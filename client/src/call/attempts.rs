@@ -15,7 +15,7 @@ use crate::call::idempotency::{KeyRejection, WriteKey, keys_unsupported};
 use crate::client_core::ClientCore;
 use crate::connection::conflict::is_conflict;
 use crate::connection::connect::{Channel, is_connect_deadline_exceeded, is_not_connected};
-use crate::connection::endpoints::{Endpoint, Target};
+use crate::connection::endpoints::{Claim, Endpoint, Target};
 use crate::connection::silence::{self, Wait};
 use crate::retry::{self, Backoff, FailureKind, RequestKind};
 use crate::stats::Count;
@@ -51,6 +51,8 @@ pub(super) struct Call<'a, Q, S> {
     pub(super) first_sent: Option<rt::Instant>,
     /// The attempt was begun because the one before it is late or on a silent endpoint.
     pub(super) is_hedge: bool,
+    /// With the endpoints of an etcd and of its migration, a key may go to etcd, which ignores it.
+    pub(super) is_sent_to_etcd: bool,
     last_failure: Option<Status>,
     /// The last rejection by a cluster that is not the primary. It names the primary.
     not_primary: Option<Status>,
@@ -84,6 +86,7 @@ where
             doubt: None,
             first_sent: None,
             is_hedge: false,
+            is_sent_to_etcd: false,
             last_failure: None,
             not_primary: None,
             avoided: None,
@@ -166,6 +169,17 @@ where
         rt::timeout(wait, overdue.success()).await.ok().flatten()
     }
 
+    /// Waits a while for the attempt that was hedged, unless its endpoint is silent. Under overload, a retry beside it
+    /// would only add to the load.
+    async fn wait_for_hedged(&self, overdue: &Overdue<F>) -> Option<Success<R>> {
+        let slot = overdue.endpoints().pop()?;
+        tokio::select! {
+            biased;
+            success = self.wait_for_overdue(overdue) => success,
+            () = self.core.wait_until_left(&slot, None) => None,
+        }
+    }
+
     /// Makes attempts until one succeeds. Fails with the status that explains most.
     async fn repeat(&mut self, overdue: &Overdue<F>) -> Result<Success<R>, Status> {
         let mut kept = None;
@@ -193,7 +207,13 @@ where
             drop(permit);
             tracing::debug!(endpoint = slot.address, status = %failure, "attempt failed");
             self.span.record_failure(&slot.address, &failure);
-            (self.first_sent, self.is_hedge) = (None, false);
+            if std::mem::take(&mut self.is_hedge)
+                && retry::is_overload(&failure)
+                && let Some(success) = Box::pin(self.wait_for_hedged(overdue)).await
+            {
+                return Ok(success);
+            }
+            self.first_sent = None;
             if let Some(success) = self.resolve_doubt(&failure, overdue).await {
                 return Ok(success);
             }
@@ -281,6 +301,8 @@ where
             let query = self.core.require_holdfast(slot, &connection, self.attempt_wait());
             Box::pin(self.core.unless_left(slot, Wait::Answer, query)).await?;
         }
+        // `require_holdfast` has just renewed the claim, if an earlier attempt may have been executed.
+        self.is_sent_to_etcd = slot.claim() == Claim::Etcd;
         self.first_sent.get_or_insert_with(rt::Instant::now);
         self.exchange(slot, &connection, overdue).await
     }

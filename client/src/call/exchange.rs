@@ -119,12 +119,16 @@ where
 
     /// Whether another attempt may follow one that may have been executed.
     pub(super) fn can_repeat(&self) -> bool {
-        self.route.request_kind == RequestKind::Read || self.key.is_some() || self.route.is_idempotent
+        self.route.request_kind == RequestKind::Read || self.has_effective_key() || self.route.is_idempotent
+    }
+
+    fn has_effective_key(&self) -> bool {
+        self.key.is_some() && !self.is_sent_to_etcd
     }
 
     /// A request that can be repeated leaves time for another endpoint, in case this one hangs.
     pub(super) fn attempt_wait(&self) -> Duration {
-        self.attempt_wait_with(self.key.is_some())
+        self.attempt_wait_with(self.has_effective_key())
     }
 
     pub(super) fn attempt_wait_with(&self, has_key: bool) -> Duration {

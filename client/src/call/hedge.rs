@@ -4,8 +4,9 @@
 //!                                        it is late                         its endpoint is silent
 //!   a linearizable read of one key       after the 95th percentile          at once
 //!   a small write with a key             after twice that, at least 25 ms   at once
-//!   other reads, a large write, P2       never                              at once
-//!   a write without a key                never                              never
+//!   other reads, P2, idempotent writes   never                              at once
+//!   a scan, a large write with a key     never                              if it stays so for 250 ms
+//!   other writes                         never                              never
 //! ```
 //!
 //! The left column is a guess, so it has only cheap requests, and tokens that retries do not need. Serializable reads
@@ -27,7 +28,7 @@ use super::HasHeader;
 use super::attempts::Call;
 use super::overdue::Overdue;
 use crate::connection::connect::Channel;
-use crate::connection::endpoints::{Claim, Endpoint, LATE_MIN, Target};
+use crate::connection::endpoints::{Endpoint, LATE_MIN, Target};
 use crate::retry::RequestKind;
 use crate::stats::Count;
 use crate::{Priority, rt};
@@ -42,7 +43,9 @@ const READ_HEDGE_DELAY_MIN: Duration = Duration::from_millis(2);
 const SMALL_WRITE_BYTES_MAX: usize = 64 * 1024;
 /// A large write gets this much more time for each KiB, because a ping may wait behind its upload. 10 MB a second.
 const UPLOAD_TIME_PER_KIB: Duration = Duration::from_micros(100);
-/// With this many attempts still running, only a timeout begins another one.
+/// An expensive request outlasts a silence this long, which it may have caused itself.
+const EXPENSIVE_SILENCE_MIN: Duration = Duration::from_millis(250);
+/// With this many attempts still running, only a timeout begins another one. A request that is not cheap has one.
 const OVERDUE_MAX: usize = 3;
 
 /// The latency of recent requests that may be hedged.
@@ -94,7 +97,14 @@ where
         let after_silence = async {
             // Also for a write without a key: the pings keep the next ones away.
             self.core.wait_until_left(slot, Some(late_after)).await;
-            if !self.can_add_attempt(slot, overdue) || !Box::pin(self.take_retry_token()).await {
+            while self.route.is_scan || self.route.request_bytes > SMALL_WRITE_BYTES_MAX {
+                rt::sleep(EXPENSIVE_SILENCE_MIN).await;
+                if self.core.endpoints.should_leave(slot) {
+                    break;
+                }
+                self.core.wait_until_left(slot, None).await;
+            }
+            if !self.can_add_attempt(overdue) || !Box::pin(self.take_retry_token()).await {
                 pending::<()>().await;
             }
         };
@@ -154,16 +164,17 @@ where
         self.core.options.hedge_reads.then(|| p95.map_or(late_after, |p95| p95.max(READ_HEDGE_DELAY_MIN)))
     }
 
-    fn can_add_attempt(&self, slot: &Endpoint, overdue: &Overdue<F>) -> bool {
-        // With the endpoints of an etcd and of its migration, a key may have gone to etcd, which ignores it.
-        let is_key_ignored = self.key.is_some() && slot.claim() == Claim::Etcd;
+    fn can_add_attempt(&self, overdue: &Overdue<F>) -> bool {
+        // The running attempt must time out before the cluster can forget the outcome of the next one.
+        let is_key_too_short = self.key.as_ref().is_some_and(|key| key.repeat_time_left() < self.attempt_wait());
         let has_time = rt::Instant::now() < self.latest_start();
-        self.can_repeat() && !is_key_ignored && has_time && overdue.endpoints().len() < OVERDUE_MAX
+        let overdue_max = if self.window().is_some() { OVERDUE_MAX } else { 1 };
+        self.can_repeat() && !is_key_too_short && has_time && overdue.endpoints().len() < overdue_max
     }
 
     fn try_hedge(&self, slot: &Arc<Endpoint>, overdue: &Overdue<F>) -> bool {
         let has_other = self.core.endpoints.pick_other(slot, &overdue.endpoints()).is_some();
-        let is_hedged = has_other && self.can_add_attempt(slot, overdue) && self.core.budget.try_take_for_hedge();
+        let is_hedged = has_other && self.can_add_attempt(overdue) && self.core.budget.try_take_for_hedge();
         if is_hedged {
             self.core.counters.add(Count::Hedge);
         }

@@ -11,7 +11,8 @@
 //! it answers again.
 //!
 //! The decision is a comparison. So a pause of the client, the loss of its own network, or a cluster without a leader
-//! moves nothing. Nor does a slow call or an overloaded member, because a ping needs neither a quorum nor the disk.
+//! moves nothing. Nor does a slow call, because a ping needs neither a quorum nor the disk. A member that pauses does
+//! count as silent, and gets more time for its next pings.
 //!
 //! A ping is the call `Describe`, or `Status` on etcd. It is no HTTP/2 ping: etcd closes the connection if those are
 //! frequent, and a proxy would answer them itself. One task pings an endpoint for all that wait for it.
@@ -133,7 +134,7 @@ impl ClientCore {
 
     /// Returns when the client leaves `slot`. With `late_after`, an answer is due, and the pings begin only then.
     pub(crate) async fn wait_until_left(self: &Arc<Self>, slot: &Arc<Endpoint>, late_after: Option<Duration>) {
-        let mut should_leave = pin!(self.endpoints.wait_until_should_leave(slot));
+        let mut should_leave = pin!(self.endpoints.wait_until(|| self.endpoints.should_leave(slot)));
         if let Some(late_after) = late_after {
             if rt::timeout(late_after.min(PING_INTERVAL), should_leave.as_mut()).await.is_ok() {
                 return;
@@ -205,7 +206,7 @@ impl ClientCore {
         match is_in_touch {
             Ok(true) => PingResult::InTouch,
             Ok(false) => PingResult::OutOfTouch,
-            // etcd may demand a login, and a gateway may allow only some methods.
+            // etcd may demand a login, and a gateway may allow only some methods. Then only a freeze is found.
             Err(status) if retry::classify(&status) == FailureKind::Rejected || retry::is_overload(&status) => {
                 PingResult::InTouch
             }
@@ -235,9 +236,10 @@ async fn ping_on_demand(core: Weak<ClientCore>, slot: Arc<Endpoint>) {
         if !has_choice {
             core.endpoints.set_silent(&slot, false);
         }
+        let is_missed = slot.is_silent() && core.endpoints.is_listed(&slot);
         let is_urgent = {
             let mut demand = slot.pings.state.lock();
-            demand.is_task_running = demand.is_urgent || demand.waiters > 0 || slot.is_silent();
+            demand.is_task_running = demand.is_urgent || demand.waiters > 0 || is_missed;
             if !demand.is_task_running {
                 return;
             }

@@ -287,6 +287,22 @@ fn client_of_etcd_and_of_its_migration_follows_the_cutover() {
 }
 
 #[test]
+fn write_in_doubt_at_etcd_is_not_repeated_although_it_has_a_key() {
+    for_seeds(SEEDS, || async {
+        let regions = Regions::new();
+        regions.east.set_level(None);
+        regions.west.state().role.origin = "west";
+        let client = regions.client(&[1, 2]);
+        client.put("k", "first").await.expect("written");
+        regions.east.inject([Fault::LoseResponse]);
+        regions.west.state().role.rejection = None;
+        let result = client.put("k", "v").await;
+        assert!(matches!(result, Ok(_) | Err(Error::OutcomeUnknown { .. })), "{result:?}");
+        assert_eq!(regions.east.executions() + regions.west.executions(), 2);
+    });
+}
+
+#[test]
 fn endpoint_sync_keeps_the_secondary_also_if_it_has_never_answered() {
     for link in [Link::Up, Link::Down] {
         for_seeds(SEEDS, || async {

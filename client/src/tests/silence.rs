@@ -6,7 +6,7 @@ use futures::StreamExt as _;
 use futures::future::{join, join_all};
 use tonic::Status;
 
-use super::cluster::{Cluster, Fault, Link, WithoutLeader};
+use super::cluster::{Cluster, Fault, Link, WithoutLeader, overloaded};
 use super::{for_seeds, ms, secs, timed};
 use crate::{Client, Error, Priority, Put, Watch, rt};
 
@@ -191,6 +191,47 @@ fn idle_watch_leaves_a_frozen_or_cut_off_member() {
             assert!(moved.member != member && moved.watch_start() == watch.start_revision());
         });
     }
+}
+
+#[test]
+fn watch_that_cannot_resume_elsewhere_ends_only_if_its_member_stays_silent() {
+    for is_pause in [true, false] {
+        for_seeds(SEEDS, || async {
+            let cluster = Cluster::new();
+            let client = cluster.client();
+            let mut watch = client.watch("k").await.expect("created");
+            let member = last_member(&cluster);
+            cluster.state().role.fork_revision = 1000;
+            cluster.state().members[member].latency = if is_pause { ms(600) } else { secs(60) };
+            let pause = async {
+                client.get("k").prefix().await.expect("moved");
+                if is_pause {
+                    cluster.state().members[member].latency = ms(4);
+                }
+            };
+            let (update, ()) = join(rt::timeout(secs(10), watch.next()), pause).await;
+            assert!(cluster.take_arrivals().iter().any(|arrival| arrival.method == "Watch"));
+            assert_eq!(matches!(update, Ok(Some(Err(Error::Compacted { .. })))), !is_pause, "{update:?}");
+        });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hedge_that_meets_overload_is_not_retried() {
+    let cluster = Cluster::new();
+    let client = warm_client(&cluster).await;
+    cluster.inject([Fault::RespondAfter(ms(500)), overloaded(0)]);
+    client.put("k", "v").await.expect("the first copy");
+    assert_eq!((cluster.take_arrivals().len(), client.stats().retries), (2, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_with_a_short_lived_key_is_not_hedged() {
+    let cluster = Cluster::new();
+    let client = warm_client(&cluster).await;
+    cluster.inject([Fault::RespondAfter(ms(500))]);
+    client.with_idempotency_key("job", secs(1)).put("k", "v").await.expect("slow");
+    assert_eq!(cluster.take_arrivals().len(), 1);
 }
 
 #[test]

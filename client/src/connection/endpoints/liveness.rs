@@ -115,11 +115,16 @@ impl Endpoints {
         self.recovered.notify_waiters();
     }
 
-    /// The endpoints that could take over from `slot`. Empty if it is no longer in the list.
+    /// The endpoints that could take over from `slot`.
     pub(crate) fn alternatives(&self, slot: &Arc<Endpoint>) -> Vec<Arc<Endpoint>> {
-        let (own, mut others): (Vec<_>, Vec<_>) = self.all().into_iter().partition(|it| Arc::ptr_eq(it, slot));
-        others.retain(|other| !own.is_empty() && !other.is_excluded());
+        let mut others = self.all();
+        others.retain(|other| !Arc::ptr_eq(other, slot) && !other.is_excluded());
         others
+    }
+
+    /// A stream may outlive the entry of its endpoint.
+    pub(crate) fn is_listed(&self, slot: &Arc<Endpoint>) -> bool {
+        self.state.lock().endpoints.iter().any(|listed| Arc::ptr_eq(listed, slot))
     }
 
     /// Whether what waits for `slot` should move. The next choice is then another endpoint.
@@ -128,10 +133,11 @@ impl Endpoints {
         slot.is_excluded() || slot.is_silent() && self.state.lock().endpoints.iter().any(is_usable)
     }
 
-    pub(crate) async fn wait_until_should_leave(&self, slot: &Endpoint) {
+    /// Checks `condition` whenever an endpoint is excluded or silent, or ceases to be.
+    pub(crate) async fn wait_until(&self, condition: impl Fn() -> bool) {
         loop {
             let changed = self.choices_changed.notified();
-            if self.should_leave(slot) {
+            if condition() {
                 return;
             }
             changed.await;

@@ -251,6 +251,8 @@ struct Driver {
     request: WatchCreateRequest,
     position: WatchPosition,
     session: Option<Session>,
+    /// The session at a silent endpoint, until its successor has moved the position.
+    left: Option<(Session, ProgressRequests)>,
     progress_requests: Arc<Mutex<ProgressRequests>>,
     ready: VecDeque<Update>,
     /// A new token was requested since the watch was last created.
@@ -270,6 +272,7 @@ impl Driver {
             request,
             position,
             session: None,
+            left: None,
             progress_requests,
             ready: VecDeque::new(),
             has_new_token: false,
@@ -340,6 +343,11 @@ impl Driver {
         let mut response = match session.receive(&self.core, &self.progress_requests).await {
             Ok(Some(response)) => response,
             Ok(None) => return Err(self.handle_failure(Status::unavailable("stream closed by server")).await),
+            Err(status) if silence::is_left(&status) && session.created && self.position.is_between_revisions() => {
+                let requests = std::mem::take(&mut *self.progress_requests.lock());
+                self.left = self.left.take().or(self.session.take().map(|session| (session, requests)));
+                return Err(status);
+            }
             Err(status) => return Err(self.handle_failure(status).await),
         };
         self.core.update_topology(&session.slot, response.header.as_ref());
@@ -355,8 +363,11 @@ impl Driver {
                 self.has_new_token = false;
                 self.backoff.reset();
             }
-            Step::Deliver(update) if is_delivered => self.ready.push_back(update),
-            Step::Deliver(_) | Step::Wait => {}
+            Step::Deliver(update) => {
+                self.left = None;
+                self.ready.extend(is_delivered.then_some(update));
+            }
+            Step::Wait => {}
             Step::Reopen(reason) => return Err(self.handle_failure(Status::unavailable(reason)).await),
             Step::End(Error::WatchCanceled { reason }) if !self.has_new_token && self.core.is_token_error(&reason) => {
                 self.has_new_token = true;
@@ -368,10 +379,23 @@ impl Driver {
             }
             Step::End(error) => {
                 self.drop_session();
-                self.end = Some(error);
+                self.end = self.return_to_left_session().await.is_none().then_some(error);
             }
         }
         Ok(())
+    }
+
+    /// Another member may be unable to resume the watch, for example after a compaction. If the silence was only a
+    /// pause, the session that was left can still go on.
+    async fn return_to_left_session(&mut self) -> Option<()> {
+        let (session, requests) = self.left.take().filter(|(session, _)| !session.slot.is_excluded())?;
+        let endpoints = &self.core.endpoints;
+        let slot = &session.slot;
+        let is_back = endpoints.wait_until(|| !endpoints.should_leave(slot));
+        rt::timeout(self.core.options.read_attempt_timeout, is_back).await.ok()?;
+        *self.progress_requests.lock() = requests;
+        self.session = Some(session);
+        Some(())
     }
 
     async fn open(&self, slot: Arc<Endpoint>) -> Result<Session, Status> {

@@ -41,6 +41,10 @@ impl WatchPosition {
         self.next
     }
 
+    pub(super) fn is_between_revisions(&self) -> bool {
+        self.incomplete.is_empty()
+    }
+
     /// Drops the incomplete revision; the next session sends it again from its start.
     pub(super) fn discard_incomplete(&mut self) {
         self.incomplete.clear();
