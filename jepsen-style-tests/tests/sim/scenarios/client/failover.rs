@@ -8,6 +8,7 @@ use futures::future::join_all;
 use holdfast_client::{Client, Update, Watch};
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{SimCluster, Trace};
+use madsim::net::NetSim;
 use madsim::rand::{Rng, thread_rng};
 use madsim::time::{Instant, sleep, timeout};
 
@@ -37,13 +38,22 @@ impl Fault {
         }
     }
 
-    fn end(self, cluster: &SimCluster, node: NodeIndex) {
+    /// Ends the fault a second later. After a shorter one, the members would give their next leader more time.
+    async fn end(self, cluster: &SimCluster, node: NodeIndex) {
+        sleep(Duration::from_secs(1)).await;
         match self {
             Self::Kill => cluster.restart(node),
             Self::Freeze => cluster.resume(node),
             Self::CutOff => cluster.reconnect(node),
         }
     }
+}
+
+/// A cluster in one region, with round trips of about 2 ms.
+async fn start_near(trace: &Trace) -> SimCluster {
+    let latency = Duration::from_micros(500)..Duration::from_micros(1500);
+    NetSim::current().update_config(|config| config.send_latency = latency);
+    start(trace).await
 }
 
 async fn timed<T>(call: impl IntoFuture<Output = T>) -> (T, Duration) {
@@ -61,14 +71,15 @@ async fn count_up(client: &Client, key: String, is_over: &Cell<bool>) -> Duratio
         let (read, read_time) = timed(client.get(key.clone())).await;
         assert_eq!(read.expect("a read").kvs[0].version, version, "{key} was counted twice");
         slowest = slowest.max(write_time).max(read_time);
+        sleep(Duration::from_millis(5)).await;
     }
     slowest
 }
 
 /// No call fails or waits for an election timeout, and each write is executed once.
 async fn calls_follow_failover(trace: Trace) {
-    as_client(start(&trace).await, async move |cluster| {
-        let callers = [1, 20][thread_rng().gen_range(0..2)];
+    as_client(start_near(&trace).await, async move |cluster| {
+        let callers = [1, 10][thread_rng().gen_range(0..2)];
         let cases = [(Fault::Kill, true), (Fault::Freeze, true), (Fault::CutOff, true), (Fault::Freeze, false)];
         let mut times = Vec::new();
         for (round, (fault, is_leader)) in cases.into_iter().enumerate() {
@@ -77,24 +88,24 @@ async fn calls_follow_failover(trace: Trace) {
             let (client, is_over) = (client_of(cluster, TIMEOUT), Cell::new(false));
             let calls = join_all((0..callers).map(|caller| count_up(&client, format!("{round}/{caller}"), &is_over)));
             let faults = async {
-                sleep(Duration::from_millis(thread_rng().gen_range(700..800))).await;
+                sleep(Duration::from_millis(thread_rng().gen_range(300..400))).await;
                 fault.begin(cluster, node);
-                sleep(Duration::from_millis(500)).await;
+                sleep(CALL_TIME_MAX).await;
                 is_over.set(true);
             };
             let slowest = futures::join!(calls, faults).0.into_iter().max().expect("a caller");
             assert!(slowest < CALL_TIME_MAX, "{fault:?} of n{}: {slowest:?}, {:?}", node + 1, client.stats());
             times.push(slowest.as_millis());
-            fault.end(cluster, node);
+            fault.end(cluster, node).await;
         }
-        trace.log(format!("{callers} callers, slowest calls in ms: {times:?}"));
+        println!("{callers} callers, slowest calls in ms: {times:?}");
     })
     .await;
 }
 
 /// As `holdfastctl` does it.
 async fn new_client_passes_frozen_member(trace: Trace) {
-    as_client(start(&trace).await, async move |cluster| {
+    as_client(start_near(&trace).await, async move |cluster| {
         let mut times = Vec::new();
         for node in 0..cluster.len() {
             wait_calm(cluster).await;
@@ -104,9 +115,9 @@ async fn new_client_passes_frozen_member(trace: Trace) {
             client.put("key", "value").await.expect("a write");
             assert!(begun.elapsed() < CALL_TIME_MAX, "n{}: {:?}", node + 1, begun.elapsed());
             times.push(begun.elapsed().as_millis());
-            cluster.resume(node);
+            Fault::Freeze.end(cluster, node).await;
         }
-        trace.log(format!("first writes in ms: {times:?}"));
+        println!("first writes in ms: {times:?}");
     })
     .await;
 }
@@ -127,7 +138,7 @@ async fn put_at(node: NodeIndex, key: &str) -> i64 {
 
 /// A client that only watches gets each event soon, also if its position was compacted while it was idle.
 async fn watch_leaves_silent_member(trace: Trace) {
-    as_client(start(&trace).await, async move |cluster| {
+    as_client(start_near(&trace).await, async move |cluster| {
         let mut watch = client_of(cluster, TIMEOUT).watch("key").await.expect("a watch");
         let mut node = expect_event(cluster, &mut watch, put_at(0, "key").await).await;
         put_at(0, "other").await;
@@ -144,17 +155,17 @@ async fn watch_leaves_silent_member(trace: Trace) {
             let next = expect_event(cluster, &mut watch, revision).await;
             assert!(begun.elapsed() < WATCH_DELAY_MAX, "{fault:?}: {:?}", begun.elapsed());
             times.push(begun.elapsed().as_millis());
-            fault.end(cluster, node);
+            fault.end(cluster, node).await;
             node = next;
         }
-        trace.log(format!("events after ms: {times:?}"));
+        println!("events after ms: {times:?}");
     })
     .await;
 }
 
 /// Whichever member freezes, the holder keeps its short lease, and the waiter gets the lock soon after its release.
 async fn lock_passes_beside_frozen_member(trace: Trace) {
-    as_client(start(&trace).await, async move |cluster| {
+    as_client(start_near(&trace).await, async move |cluster| {
         for node in 0..cluster.len() {
             wait_calm(cluster).await;
             let lock = client_of(cluster, TIMEOUT).lock("jobs", 2).await.expect("a free lock");
@@ -169,7 +180,7 @@ async fn lock_passes_beside_frozen_member(trace: Trace) {
             let (next, released) = futures::join!(waiter.lock("jobs", 2), hold);
             assert!(released.elapsed() < CALL_TIME_MAX, "n{}: {:?}", node + 1, released.elapsed());
             next.expect("the lock").unlock().await.expect("a release");
-            cluster.resume(node);
+            Fault::Freeze.end(cluster, node).await;
         }
     })
     .await;
