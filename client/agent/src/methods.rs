@@ -7,7 +7,7 @@ pub(crate) static DELETE_RANGE: PathAndQuery = PathAndQuery::from_static("/etcds
 pub(crate) static TXN: PathAndQuery = PathAndQuery::from_static("/etcdserverpb.KV/Txn");
 pub(crate) static LEASE_GRANT: PathAndQuery = PathAndQuery::from_static("/etcdserverpb.Lease/LeaseGrant");
 pub(crate) static LEASE_REVOKE: PathAndQuery = PathAndQuery::from_static("/etcdserverpb.Lease/LeaseRevoke");
-pub(crate) static MEMBER_LIST: PathAndQuery = PathAndQuery::from_static("/etcdserverpb.Cluster/MemberList");
+pub(crate) static STATUS: PathAndQuery = PathAndQuery::from_static("/etcdserverpb.Maintenance/Status");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Method {

@@ -14,7 +14,7 @@ use holdfast_proto::etcdserverpb::{
 use http::uri::PathAndQuery;
 use tonic::{Extensions, Response, Status};
 
-use crate::methods::{MEMBER_LIST, Stream, Unary, Write};
+use crate::methods::{STATUS, Stream, Unary, Write};
 use crate::mutants::Mutant;
 use crate::service::AgentCall;
 use crate::{decode, encode, locks, replay, streams};
@@ -93,9 +93,8 @@ async fn compact(call: &AgentCall, request: Bytes) -> Result<Response<Bytes>, St
     if let Some(answer) = call.caller.write_idempotent(&call.path, request, Reason::Compacted, work_time).await? {
         return Ok(to_response(answer));
     }
-    // An attempt without an answer has compacted the history. Any read has the header that is missing.
-    let request = encode(&MemberListRequest { linearizable: true });
-    let header = call.caller.read(&MEMBER_LIST, ReadKind::Point, request).await?.header;
+    // An attempt without an answer has compacted the history. A status has the header that is missing.
+    let header = call.caller.read(&STATUS, ReadKind::Serializable, Bytes::new()).await?.header;
     Ok(Response::new(encode(&CompactionResponse { header })))
 }
 

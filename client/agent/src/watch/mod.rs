@@ -21,14 +21,14 @@ use futures::{FutureExt as _, StreamExt as _};
 use holdfast_client::Reason;
 use holdfast_client::relay::{self, Expect, ReadKind, Resumption, StreamKind, Upstream, rt};
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
-use holdfast_proto::etcdserverpb::{MemberListRequest, WatchRequest, WatchResponse};
+use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
 
 use self::watchers::{STREAM_ID, Watchers};
 use crate::limits::{Reservation, Resource};
-use crate::methods::MEMBER_LIST;
+use crate::methods::STATUS;
 use crate::mutants::Mutant;
 use crate::service::{AgentCall, request_failure};
 use crate::{Messages, decode, encode};
@@ -175,8 +175,7 @@ impl WatchTask {
 
     /// The planted bug.
     async fn report_progress_early(&mut self) -> Result<(), Status> {
-        let read = encode(&MemberListRequest { linearizable: true });
-        let header = self.call.caller.read(&MEMBER_LIST, ReadKind::Point, read).await?.header;
+        let header = self.call.caller.read(&STATUS, ReadKind::Serializable, Bytes::new()).await?.header;
         self.watchers.to_caller.push(WatchResponse { header, watch_id: STREAM_ID, ..WatchResponse::default() });
         Ok(())
     }
