@@ -1,10 +1,13 @@
 //! Calls with one request and one response.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{ResponseHeader, TxnRequest};
 use holdfast_proto::metadata::REQUIRE_LEADER;
+use holdfast_proto::reason::Cause;
 use http::uri::PathAndQuery;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -90,8 +93,7 @@ impl Caller {
         if kind == ReadKind::Renewal {
             settings.priority = Some(Priority::P0);
             // Otherwise a member that is cut off would hold the renewal.
-            let metadata = std::sync::Arc::make_mut(settings.metadata.get_or_insert_default());
-            metadata.insert(REQUIRE_LEADER, MetadataValue::from_static("true"));
+            require_leader(&mut settings);
         }
         self.send(path, route, settings, request).await.map_err(|failed| failed.status)
     }
@@ -138,6 +140,11 @@ impl Caller {
         settings.deadline = self.deadline.map(|end| end - (rt::time_until(end) / 20).min(ANSWER_MARGIN_MAX));
         // Such a caller gets the error of a missing quorum after the usual time, also if its deadline is later.
         route.is_scan |= self.requires_leader();
+        if route.request_kind == RequestKind::Write && self.relay.lacks_quorum.load(Ordering::Relaxed) {
+            // A member would hold the write until its deadline, and the caller would get an unknown outcome.
+            require_leader(&mut settings);
+        }
+        let needs_quorum = !route.is_serializable;
         self.record_token_use();
         // The response of a write cannot be requested again.
         let limit = (route.request_kind == RequestKind::Read).then_some(&self.relay.response_limit);
@@ -160,6 +167,13 @@ impl Caller {
             })
         };
         let result = client.unary(route, request, attempt).await;
+        match &result {
+            Ok(_) if needs_quorum => self.relay.lacks_quorum.store(false, Ordering::Relaxed),
+            Err(error) if Cause::Error(Reason::NoLeader).is_in(&error.message()) => {
+                self.relay.lacks_quorum.store(true, Ordering::Relaxed);
+            }
+            Ok(_) | Err(_) => {}
+        }
         let failures = failures.into_inner();
         let answer = result.map_err(|error| Failed { status: status::from_error(&error, &failures), failures })?;
         if let Some(header) = &answer.header {
@@ -167,6 +181,12 @@ impl Caller {
         }
         Ok(answer)
     }
+}
+
+/// A member without a leader then rejects the call at once.
+fn require_leader(settings: &mut RequestSettings) {
+    let metadata = Arc::make_mut(settings.metadata.get_or_insert_default());
+    metadata.insert(REQUIRE_LEADER, MetadataValue::from_static("true"));
 }
 
 fn to_answer(path: &PathAndQuery, response: Response<Bytes>) -> Response<Answer> {

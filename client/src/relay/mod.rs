@@ -18,6 +18,7 @@ mod stream;
 mod tokens;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use holdfast_proto::metadata::{
@@ -51,6 +52,8 @@ pub struct Relay {
     client: Client,
     tokens: Tokens,
     floor: Mutex<floor::NewestRevision>,
+    /// A call has failed for lack of a leader, and none that needs one has succeeded since.
+    lacks_quorum: AtomicBool,
     response_limit: ResponseLimit,
 }
 
@@ -71,7 +74,13 @@ impl Relay {
             return Err(Error::InvalidArgument("an agent takes no login: its callers log in themselves".into()));
         }
         client.core.budget.fill();
-        Ok(Arc::new(Self { client, tokens: Tokens::default(), floor: Mutex::default(), response_limit }))
+        Ok(Arc::new(Self {
+            client,
+            tokens: Tokens::default(),
+            floor: Mutex::default(),
+            lacks_quorum: AtomicBool::new(false),
+            response_limit,
+        }))
     }
 
     /// The client that sends the calls.

@@ -132,8 +132,8 @@ async fn users_survive_outages(trace: Trace) {
     .await;
 }
 
-/// Without a quorum, calls that have no deadline end with an error that names the cause. Serializable reads go on, and
-/// all calls work again when the quorum is back.
+/// Without a quorum, calls that have no deadline end with an error that names the cause. Once a call has failed so, a
+/// write has no unknown outcome. Serializable reads go on, and all calls work again when the quorum is back.
 async fn calls_without_quorum(trace: Trace) {
     run(trace, async |cluster, agent| {
         let mut kv = KvClient::new(agent.channel());
@@ -158,8 +158,8 @@ async fn calls_without_quorum(trace: Trace) {
         cluster.resume((leader + 1) % 3);
         wait_calm(cluster).await;
         write_and_delete(agent.channel(), "after").await;
-        let is_written = expect_answer("a read", kv.range(get("during"))).await.count > 0;
-        assert!(!is_written || classify(&write) == FailureKind::MaybeExecuted, "executed despite {write:?}");
+        assert_eq!(classify(&write), FailureKind::NotExecuted);
+        assert_eq!(expect_answer("a read", kv.range(get("during"))).await.count, 0, "executed despite {write:?}");
     })
     .await;
 }
