@@ -148,7 +148,8 @@ mod tests {
             let line = ["holdfast".to_owned(), "serve".to_owned()].into_iter().chain(plan.arguments);
             let matches = crate::cli::command().try_get_matches_from(line).unwrap();
             let (_, matches) = matches.subcommand().unwrap();
-            let sources = Sources::gather(CompatMode::Holdfast, &crate::cli::flags_of(matches), &[].into(), None);
+            let flags = crate::cli::flags_of(matches, CompatMode::Holdfast.settings());
+            let sources = Sources::gather(CompatMode::Holdfast, &flags, &[].into(), None);
             let config = holdfast_node::config::resolve(&sources.unwrap(), |_| false).unwrap();
             assert_eq!(config.settings.name, plan.name);
             assert_eq!(config.settings.zone, plan.zone);
