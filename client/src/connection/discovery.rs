@@ -10,7 +10,8 @@ use futures::future::join_all;
 use holdfast_proto::metadata::IDEMPOTENCY_FEATURE_LEVEL;
 use holdfast_proto::v1::topology_client::TopologyClient;
 use holdfast_proto::v1::{DescribeRequest, DescribeResponse};
-use tokio::sync::watch;
+use parking_lot::RwLock;
+use tokio::sync::Notify;
 use tonic::{Code, Status};
 
 use crate::call::idempotency::keys_unsupported;
@@ -33,7 +34,9 @@ const REST_WAIT_MIN: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(crate) struct Discovery {
-    findings: watch::Sender<Findings>,
+    /// Not in a watch channel, which wakes its waiters in a random order: one seed must give one simulated run.
+    findings: RwLock<Findings>,
+    changed: Notify,
 }
 
 #[derive(Default)]
@@ -52,27 +55,39 @@ struct Findings {
 impl Discovery {
     /// Forgets a positive result, after a member has rejected a key.
     pub(crate) fn forget(&self) {
-        self.findings.send_modify(|findings| (findings.accepts_keys, findings.finished_at) = (None, None));
+        self.update(|findings| (findings.accepts_keys, findings.finished_at) = (None, None));
     }
 
     pub(crate) fn is_probing(&self) -> bool {
-        self.findings.borrow().is_probing
+        self.findings.read().is_probing
     }
 
     fn accepts_keys(&self) -> Option<bool> {
-        self.findings.borrow().accepts_keys
+        self.findings.read().accepts_keys
     }
 
     /// Short at first: the members of a new cluster report a low level until they have applied the log.
     fn negative_result_age_max(&self) -> Duration {
-        let growth = 2_u32.saturating_pow(self.findings.borrow().probes.saturating_sub(1));
+        let growth = 2_u32.saturating_pow(self.findings.read().probes.saturating_sub(1));
         SHORT_REFRESH_INTERVAL.saturating_mul(growth).min(REFRESH_INTERVAL)
     }
 
     async fn wait_until(&self, deadline: rt::Instant, is_decided: impl Fn(&Findings) -> bool) {
-        let mut changes = self.findings.subscribe();
-        let decided = changes.wait_for(|findings| !findings.is_probing || is_decided(findings));
-        drop(rt::timeout_at(deadline, decided).await);
+        let must_wait = |findings: &Findings| findings.is_probing && !is_decided(findings);
+        loop {
+            let changed = self.changed.notified();
+            if !must_wait(&self.findings.read()) {
+                return;
+            }
+            if rt::timeout_at(deadline, changed).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Findings)) {
+        change(&mut self.findings.write());
+        self.changed.notify_waiters();
     }
 
     /// Waits briefly, and only until one probe has ended: later ones run in the background.
@@ -112,7 +127,7 @@ impl ClientCore {
             }
         };
         let accepts_keys = level >= Some(IDEMPOTENCY_FEATURE_LEVEL);
-        self.discovery.findings.send_modify(|it| it.accepts_keys = it.accepts_keys.max(Some(accepts_keys)));
+        self.discovery.update(|it| it.accepts_keys = it.accepts_keys.max(Some(accepts_keys)));
         Ok(accepts_keys)
     }
 
@@ -129,7 +144,7 @@ impl ClientCore {
                 return Ok(accepts_keys);
             }
             if rt::time_until(deadline) <= PROBE_RETRY_INTERVAL {
-                let failure = self.discovery.findings.borrow().last_failure.clone();
+                let failure = self.discovery.findings.read().last_failure.clone();
                 let status = failure.unwrap_or_else(|| Status::deadline_exceeded("no endpoint answered in time"));
                 return Err(Error::Unavailable { code: status.code(), message: status.message().to_owned() });
             }
@@ -163,7 +178,7 @@ impl ClientCore {
     /// The first callers wait briefly for an endpoint of the primary. A secondary would serve some of their requests.
     /// They also wait for most other endpoints, which may belong to an unrelated primary.
     pub(crate) async fn learn_roles(self: &Arc<Self>, deadline: rt::Instant) {
-        let is_probed = self.discovery.findings.borrow().finished_at.is_some();
+        let is_probed = self.discovery.findings.read().finished_at.is_some();
         if is_probed || !self.endpoints.has_several() {
             return;
         }
@@ -176,18 +191,14 @@ impl ClientCore {
     /// then get as long again, and `rest_min`: enough for those that are up and equally near.
     async fn wait_for_most_endpoints(&self, deadline: rt::Instant, rest_min: Duration, is_found: impl Fn() -> bool) {
         let Self { discovery, endpoints, .. } = self;
-        let begun = discovery.findings.borrow().first_begun_at.unwrap_or_else(rt::Instant::now);
+        let begun = discovery.findings.read().first_begun_at.unwrap_or_else(rt::Instant::now);
         let is_late = begun.elapsed() >= FIRST_PROBE_WAIT_MAX;
         let has_most = || (is_late || endpoints.has_most_claims()) && endpoints.has_confirmed_choice();
         discovery.wait_for_first_probe(deadline, |_| is_found() || has_most()).await;
         if is_found() {
             return;
         }
-        let mut answered_at = rt::Instant::now();
-        discovery.findings.send_if_modified(|findings| {
-            answered_at = *findings.most_answered_at.get_or_insert(answered_at);
-            false
-        });
+        let answered_at = *discovery.findings.write().most_answered_at.get_or_insert_with(rt::Instant::now);
         let end = (answered_at + (answered_at - begun).max(rest_min)).min(begun + FIRST_PROBE_WAIT_MAX);
         let rest = rt::time_until(end).min(rt::time_until(deadline) / 4);
         if !rest.is_zero() {
@@ -197,24 +208,20 @@ impl ClientCore {
 
     /// Starts a probe, unless one is running or ended less than `age_max` ago.
     fn start_probe(self: &Arc<Self>, age_max: Duration) {
-        let is_due = self.discovery.findings.send_if_modified(|findings| {
-            let is_due = !findings.is_probing && findings.finished_at.is_none_or(|end| end.elapsed() >= age_max);
-            if is_due {
-                findings.is_probing = true;
-                findings.first_begun_at.get_or_insert_with(rt::Instant::now);
-                findings.probes = findings.probes.saturating_add(1);
-                findings.accepts_keys = findings.accepts_keys.filter(|accepts_keys| *accepts_keys);
-            }
-            is_due
-        });
-        if !is_due {
+        let mut findings = self.discovery.findings.write();
+        if findings.is_probing || findings.finished_at.is_some_and(|end| end.elapsed() < age_max) {
             return;
         }
+        findings.is_probing = true;
+        findings.first_begun_at.get_or_insert_with(rt::Instant::now);
+        findings.probes = findings.probes.saturating_add(1);
+        findings.accepts_keys = findings.accepts_keys.filter(|accepts_keys| *accepts_keys);
+        drop(findings);
         let core = Arc::clone(self);
         rt::spawn_detached(async move {
             let slots = core.endpoints.all();
             join_all(slots.iter().map(|slot| core.probe(slot))).await;
-            core.discovery.findings.send_modify(|findings| {
+            core.discovery.update(|findings| {
                 findings.is_probing = false;
                 findings.finished_at = Some(rt::Instant::now());
             });
@@ -224,7 +231,7 @@ impl ClientCore {
     async fn probe(self: &Arc<Self>, slot: &Endpoint) {
         let level = self.description_of(slot).await.map(|it| it.map_or(0, |description| description.feature_level));
         slot.record_probe();
-        self.discovery.findings.send_modify(|findings| match level {
+        self.discovery.update(|findings| match level {
             // One member at the level is enough.
             Ok(level) => findings.accepts_keys = findings.accepts_keys.max(Some(level >= IDEMPOTENCY_FEATURE_LEVEL)),
             Err(status) => findings.last_failure = Some(status),
