@@ -68,9 +68,8 @@ use holdfast_base::types::{LogId, MemberId};
 use holdfast_store::wal::Wal;
 
 use crate::apply::{Applier, CommitIndex, CorruptEntries};
-use election::candidacy::Candidacy;
-use election::failed_transfer::{LeaderTransfer, StartedTransfer};
-use election::suspicion::Suspicion;
+use election::Elections;
+use election::failed_transfer::LeaderTransfer;
 use log::snapshot_fallback::SnapshotFallback;
 use snapshot::checkpoints::Checkpoints;
 use state_machine::StateMachineAdapter;
@@ -158,9 +157,7 @@ pub struct Replica {
     /// With corrupt entries, a member votes and acknowledges, but does not lead.
     corrupt_entries: CorruptEntries,
     entry_gate: EntryGate,
-    candidacy: Candidacy,
-    suspicion: Arc<Suspicion>,
-    started_transfer: StartedTransfer,
+    elections: Elections,
     snapshot_fallback: SnapshotFallback,
     active_changes: membership::reconciler::ActiveChanges,
     /// Members that this leader is publishing.
@@ -307,13 +304,13 @@ impl Replica {
         let before = self.entry_gate.mode();
         self.entry_gate.set_mode(mode);
         if (before == GateMode::Paused) != (mode == GateMode::Paused) {
-            self.candidacy.update();
+            self.elections.candidacy.update();
         }
     }
 
     /// Only a leader sends entries. So a former leader ends the outages that it has logged when a probe is answered.
     pub fn record_probe_answer(&self, member: MemberId, round_trip: Duration) {
-        self.suspicion.record_answer(member, round_trip);
+        self.suspicion().record_answer(member, round_trip);
         if !self.is_leader() {
             self.reachability.answered(member.0, || self.peers.name_of(member));
         }
@@ -331,7 +328,7 @@ impl Replica {
         }
         self.raft.trigger().transfer_leader(to.0).await.map_err(|error| RaftStopped(error.to_string()))?;
         // Fails if the node is stopping.
-        let _no_receiver = self.started_transfer.send(Some(LeaderTransfer { term, to, reason }));
+        let _no_receiver = self.elections.started_transfer.send(Some(LeaderTransfer { term, to, reason }));
         Ok(())
     }
 
@@ -361,7 +358,7 @@ impl Replica {
 
     /// Disables elections on this member.
     pub fn disable_elections(&self) {
-        self.candidacy.disable();
+        self.elections.candidacy.disable();
     }
 
     /// Panics in openraft's core, for a test.

@@ -27,7 +27,7 @@ impl Replica {
     }
 
     pub(crate) fn candidacy(&self) -> &Candidacy {
-        &self.candidacy
+        &self.elections.candidacy
     }
 
     pub(crate) fn snapshot_receiver(&self) -> &SnapshotReceiver {

@@ -11,8 +11,8 @@ use holdfast_store::wal::Wal;
 use openraft::{Config, SnapshotPolicy};
 
 use super::election::candidacy::Candidacy;
-use super::election::failed_transfer;
 use super::election::suspicion::Suspicion;
+use super::election::{Elections, failed_transfer};
 use super::log::LogStore;
 use super::log::entry_gate::EntryGate;
 use super::log::snapshot_fallback::SnapshotFallback;
@@ -164,9 +164,9 @@ impl Replica {
         halt.supervise("corrupt-entries", follow_corrupt_entries(candidacy.clone(), corrupt_entries.clone()));
         let snapshot_receiver = open_receiver(Arc::clone(&deps.disk), deps.incoming_dir).await?;
         halt.supervise("abandoned-snapshots", remove_abandoned(snapshot_receiver.clone(), Arc::clone(&deps.applier)));
+        let started_transfer = failed_transfer::watch(&raft, &deps.peers, &candidacy, &halt, leader_timeout);
+        let suspicion = Arc::new(Suspicion::new(deps.peers.clone(), Arc::clone(&wal), &deps.timing));
         Ok(Self {
-            started_transfer: failed_transfer::watch(&raft, &deps.peers, &candidacy, &halt, leader_timeout),
-            suspicion: Arc::new(Suspicion::new(deps.peers.clone(), Arc::clone(&wal), &deps.timing)),
             raft,
             status_changes,
             peers: deps.peers,
@@ -177,7 +177,7 @@ impl Replica {
             applied: deps.applied,
             corrupt_entries,
             entry_gate,
-            candidacy,
+            elections: Elections { candidacy, suspicion, started_transfer },
             snapshot_fallback,
             active_changes: reconciler::ActiveChanges::default(),
             publishing: reconciler::ActiveChanges::default(),

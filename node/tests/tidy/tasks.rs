@@ -29,6 +29,7 @@ const PLAIN: [(&str, usize, &str); 19] = [
     ("control/membership/mod.rs", 1, "one membership change, awaited by its caller"),
     ("requests/writes/batcher.rs", 1, "waits for the commit of one entry, awaited by its caller"),
     ("raft/election/confirmation.rs", 1, "one query for a term; without an answer, heartbeats confirm the leader"),
+    ("raft/election/suspicion.rs", 1, "one ping, whose panic counts as a failure of it"),
     ("raft/transport/append_stream.rs", 1, "reads the requests of one stream, which ends with it and is opened again"),
     ("raft/transport/network.rs", 1, "sends one snapshot; its panic is passed to the supervised caller"),
     ("raft/transport/service.rs", 1, "installs one snapshot, awaited by its caller"),

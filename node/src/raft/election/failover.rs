@@ -23,11 +23,12 @@ use holdfast_base::env::{mutant_active, sometimes};
 use holdfast_base::rt;
 use holdfast_base::rt::watch::WatchReceiver as _;
 use holdfast_base::types::{MemberId, Vote};
-use holdfast_proto::peer::{self, CheckLeaderRequest, CheckLeaderResponse, Supporter};
+use holdfast_proto::peer::{CheckLeaderRequest, CheckLeaderResponse, Supporter};
 use openraft::raft::TransferLeaderRequest;
 
 use super::leadership::{is_quorum, read_core};
 use super::suspicion::{Suspicion, Symptom};
+use crate::raft::transport::network::request_campaign;
 use crate::raft::{Purpose, Replica, convert, peer_client};
 
 /// How good a successor this member would be.
@@ -44,20 +45,20 @@ type Supporters = BTreeMap<MemberId, Supporter>;
 
 impl Replica {
     pub fn suspicion(&self) -> &Arc<Suspicion> {
-        &self.suspicion
+        &self.elections.suspicion
     }
 
     /// Runs as long as the node.
     pub async fn run_failover(self, rank: impl Fn() -> Rank + Send + Sync) {
         loop {
-            self.suspicion.check_requested.notified().await;
+            self.suspicion().check_requested.notified().await;
             // A leader that has not been heard for long is left to the election timer.
             let Some(vote) = self.leader_vote().filter(|_| self.live_leader().is_some()) else { continue };
-            if self.suspicion.is_in_touch(MemberId(vote.node)) {
+            if self.suspicion().is_in_touch(MemberId(vote.node)) {
                 continue;
             }
             let failover = Box::pin(self.replace_if_gone(vote, &rank));
-            let _done_or_too_late = rt::timeout(self.suspicion.election_timeout, failover).await;
+            let _done_or_too_late = rt::timeout(self.suspicion().election_timeout, failover).await;
         }
     }
 
@@ -76,7 +77,7 @@ impl Replica {
 
     /// `None` unless this member suspects the leader, and still follows it.
     async fn support_failover(&self, leader: Vote, rank: &impl Fn() -> Rank) -> Option<(Symptom, Supporter)> {
-        let symptom = self.suspicion.check(leader).await?;
+        let symptom = self.suspicion().check(leader).await?;
         // From the core, because its metrics may lack the leader's last entries.
         let (vote, last_log) =
             read_core(&self.raft, |state| (*state.vote_ref(), state.log_ids.last().copied())).await?;
@@ -102,13 +103,13 @@ impl Replica {
         let successor =
             if mutant_active!(OneSuspicionDeposes) { Some(own_id) } else { choose_successor(&supporters, &voter_sets) };
         // The leader may have woken up, or another member may have acted first.
-        let is_still_gone = self.leader_vote() == Some(vote) && !self.suspicion.is_in_touch(leader);
+        let is_still_gone = self.leader_vote() == Some(vote) && !self.suspicion().is_in_touch(leader);
         if let Some(successor) = successor.filter(|_| is_still_gone) {
             self.log_suspicion(vote, symptom, successor);
             self.start_campaign_of(successor, vote).await;
         }
         // The requests that wait would otherwise cause one check after the other.
-        rt::sleep(self.suspicion.usual_wait(leader)).await;
+        rt::sleep(self.suspicion().usual_wait(leader)).await;
     }
 
     fn log_suspicion(&self, vote: Vote, symptom: Symptom, successor: MemberId) {
@@ -120,7 +121,7 @@ impl Replica {
             peer_name = self.peers.name_of(leader),
             term = vote.term,
             reason = symptom.text(),
-            ping_timeout_ms = self.suspicion.ping_timeout(leader).as_millis() as u64,
+            ping_timeout_ms = self.suspicion().ping_timeout(leader).as_millis() as u64,
             successor = self.peers.name_or_id(successor.0),
             doc = "docs/runbooks/network.md#leader-changes",
             "leader suspected"
@@ -144,7 +145,7 @@ impl Replica {
                 supporters.extend(answer);
             }
         };
-        let _all_or_some = rt::timeout(self.suspicion.usual_wait(MemberId(vote.node)), Box::pin(the_rest)).await;
+        let _all_or_some = rt::timeout(self.suspicion().usual_wait(MemberId(vote.node)), Box::pin(the_rest)).await;
         supporters
     }
 
@@ -161,14 +162,8 @@ impl Replica {
         if successor == self.peers.member_id() {
             let request = TransferLeaderRequest::new(leader, successor.0, None);
             let _started_or_not = self.raft.handle_transfer_leader(request).await;
-        } else if let Ok(mut client) = self.peers.raft(successor.0, Purpose::Vote) {
-            let request = peer::TransferLeaderRequest {
-                envelope: Some(self.peers.envelope(successor.0)),
-                from_leader: Some(convert::vote_to_wire(&leader)),
-                to_member: successor.0,
-                last_log: None,
-            };
-            let _started_or_not = client.transfer_leader(request).await;
+        } else {
+            request_campaign(&self.peers, successor, &leader).await;
         }
     }
 }
@@ -187,6 +182,8 @@ fn choose_successor(supporters: &Supporters, voter_sets: &[BTreeSet<MemberId>]) 
 
 #[cfg(test)]
 mod tests {
+    use holdfast_proto::peer;
+
     use super::*;
 
     fn at(index: u64) -> Supporter {

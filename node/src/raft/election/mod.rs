@@ -22,3 +22,13 @@ pub(crate) mod leadership;
 mod ping_timeout;
 mod step_down;
 pub(super) mod suspicion;
+
+use std::sync::Arc;
+
+/// What starts and prevents this member's elections, beside openraft's timer.
+#[derive(Clone)]
+pub(super) struct Elections {
+    pub candidacy: candidacy::Candidacy,
+    pub suspicion: Arc<suspicion::Suspicion>,
+    pub started_transfer: failed_transfer::StartedTransfer,
+}

@@ -455,6 +455,18 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     }
 }
 
+/// Sends `successor` a transfer in the name of a leader that is gone. If it is lost, the election timeout acts.
+pub async fn request_campaign(peers: &PeerPool, successor: MemberId, leader: &VoteOf<TypeConfig>) {
+    let Ok(mut client) = peers.raft(successor.0, Purpose::Vote) else { return };
+    let request = peer::TransferLeaderRequest {
+        envelope: Some(peers.envelope(successor.0)),
+        from_leader: Some(convert::vote_to_wire(leader)),
+        to_member: successor.0,
+        last_log: None,
+    };
+    let _started_or_not = client.transfer_leader(request).await;
+}
+
 /// Leaves out the voter's last entry. A member that knows of a longer log would delay its next candidacy beyond the
 /// pauses of a leader without a quorum, and never replace it. Pre-votes make that delay unnecessary.
 fn vote_response(answer: peer::VoteResponse) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {

@@ -64,7 +64,7 @@ impl RaftService {
             committed: replica.committed.clone(),
             corrupt_entries: replica.corrupt_entries.clone(),
             entry_gate: replica.entry_gate.clone(),
-            suspicion: Arc::clone(&replica.suspicion),
+            suspicion: Arc::clone(replica.suspicion()),
             metrics: replica.peer_metrics.clone(),
         }
     }
