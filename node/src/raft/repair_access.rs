@@ -11,7 +11,8 @@ use tonic::Status;
 use super::log::flusher::WalTask;
 use super::snapshot::checkpoints;
 use super::transport::service::stopped;
-use super::{Candidacy, Checkpoints, Replica, SnapshotFallback, SnapshotReceiver, convert};
+use super::election::candidacy::Candidacy;
+use super::{Checkpoints, Replica, SnapshotFallback, SnapshotReceiver, convert};
 use crate::apply::CommitIndex;
 
 /// Higher than all others: the vote elects no leader, so the logs do not matter.
