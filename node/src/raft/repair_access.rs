@@ -8,10 +8,10 @@ use holdfast_proto::peer;
 use openraft::raft::VoteRequest;
 use tonic::Status;
 
+use super::election::candidacy::Candidacy;
 use super::log::flusher::WalTask;
 use super::snapshot::checkpoints;
 use super::transport::service::stopped;
-use super::election::candidacy::Candidacy;
 use super::{Checkpoints, Replica, SnapshotFallback, SnapshotReceiver, convert};
 use crate::apply::CommitIndex;
 
