@@ -15,7 +15,7 @@ const WHY: &str = "a panic in it would not be detected: start it with Halt::supe
 const STARTS: [&str; 2] = ["spawn", "spawn_thread"];
 
 /// Files of `node/src` with unsupervised tasks, their number, and why a failure is harmless.
-const PLAIN: [(&str, usize, &str); 19] = [
+const PLAIN: [(&str, usize, &str); 20] = [
     ("replication/migration/source.rs", 1, "renews one connection: its caller gets an error"),
     ("api/holdfast/job.rs", 1, "one request of an operator: its stream ends without a result"),
     ("api/wire/large_response.rs", 1, "frees one response if its client stops reading"),
