@@ -97,12 +97,8 @@ where
         let after_silence = async {
             // Also for a write without a key: the pings keep the next ones away.
             self.core.wait_until_left(slot, Some(late_after)).await;
-            while self.route.is_scan || self.route.request_bytes > SMALL_WRITE_BYTES_MAX {
-                rt::sleep(EXPENSIVE_SILENCE_MIN).await;
-                if self.core.endpoints.should_leave(slot) {
-                    break;
-                }
-                self.core.wait_until_left(slot, None).await;
+            if self.route.is_scan || self.route.request_bytes > SMALL_WRITE_BYTES_MAX {
+                self.wait_for_lasting_silence(slot).await;
             }
             if !self.can_add_attempt(overdue) || !Box::pin(self.take_retry_token()).await {
                 pending::<()>().await;
@@ -118,6 +114,17 @@ where
             pending::<()>().await;
         };
         select(pin!(after_silence), pin!(after_delay)).await;
+    }
+
+    /// For a request that is expensive to repeat, and may itself have delayed a ping.
+    async fn wait_for_lasting_silence(&self, slot: &Arc<Endpoint>) {
+        loop {
+            rt::sleep(EXPENSIVE_SILENCE_MIN).await;
+            if self.core.endpoints.should_leave(slot) {
+                return;
+            }
+            self.core.wait_until_left(slot, None).await;
+        }
     }
 
     /// Records that `winner` has answered, and the endpoints of the overdue attempts have not.

@@ -24,10 +24,12 @@ const TOKENS_MAX: usize = 1024;
 /// A tenth of the default lifetime of a simple token.
 const SHOW_INTERVAL: Duration = Duration::from_secs(30);
 
+type TokenDigest = [u8; 32];
+
 #[derive(Default)]
 pub(super) struct Tokens {
     /// With the time of the last call.
-    by_digest: Mutex<BTreeMap<[u8; 32], (Arc<Token>, rt::Instant)>>,
+    by_digest: Mutex<BTreeMap<TokenDigest, (Arc<Token>, rt::Instant)>>,
 }
 
 pub(super) struct Token {
@@ -61,7 +63,7 @@ impl Token {
     }
 }
 
-fn digest_of(metadata: &MetadataMap) -> Option<[u8; 32]> {
+fn digest_of(metadata: &MetadataMap) -> Option<TokenDigest> {
     let values = TOKEN_FIELDS.map(|name| metadata.get(name).map(|value| value.as_encoded_bytes()));
     values.iter().any(Option::is_some).then(|| {
         // No value contains a line break.
