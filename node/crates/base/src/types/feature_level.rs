@@ -38,6 +38,8 @@ impl FeatureLevel {
     pub const MOVED_READS: Self = Self(6);
     /// Nearly full records of idempotency keys keep no large responses.
     pub const SHORT_RECORDS: Self = Self(6);
+    /// A session of idempotency keys is not created again after authentication was switched on or off.
+    pub const UNIQUE_SESSIONS: Self = Self(6);
     /// Secondaries report their progress to the archive of their primary.
     pub const SECONDARY_REPORTS: Self = Self(6);
     /// Readers of the archive poll for signals, and list it rarely.

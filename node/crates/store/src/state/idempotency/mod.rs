@@ -88,7 +88,7 @@ impl<'c> KeyedWrite<'c> {
     /// The stored outcome, if the write was executed before.
     pub fn find_outcome(&self, view: &dyn View) -> Result<Option<Outcome>, CommandError> {
         let Some(session) = &self.session else {
-            return if self.key.unanswered > 1 { Err(no_longer_known("its session has expired")) } else { Ok(None) };
+            return self.check_new_session(view).map(|()| None);
         };
         if self.key.number < session.unanswered {
             return Err(no_longer_known("the client has reported that it will not repeat it"));
@@ -99,6 +99,22 @@ impl<'c> KeyedWrite<'c> {
         }
         sometimes!(OutcomeReplayed);
         Ok(record.outcome)
+    }
+
+    /// Fails if an earlier attempt may have been executed in a session that this caller does not have.
+    fn check_new_session(&self, view: &dyn View) -> Result<(), CommandError> {
+        if self.key.unanswered > 1 {
+            return Err(no_longer_known("its session has expired"));
+        }
+        if !self.scope.is_session() || feature_level(view)? < FeatureLevel::UNIQUE_SESSIONS {
+            return Ok(());
+        }
+        for scope in self.scope.before_auth_switch(view)? {
+            if Session::load(view, &scope)?.is_some() {
+                return Err(no_longer_known("authentication was switched on or off"));
+            }
+        }
+        Ok(())
     }
 
     /// Before the write: removes the records that the client no longer needs, and checks that there is space.

@@ -58,6 +58,30 @@ impl Scope {
         self.0[0] != 0
     }
 
+    fn is_anonymous(&self) -> bool {
+        self.0[1..OWNER_BYTES] == [0; OWNER_BYTES - 1]
+    }
+
+    /// The scopes that the same client may have had before authentication was switched on or off: the anonymous one,
+    /// or that of any user with records.
+    pub fn before_auth_switch(&self, view: &dyn View) -> Result<Vec<Self>, EngineError> {
+        let of_user = |user: [u8; OWNER_BYTES - 1]| {
+            let mut scope = *self;
+            scope.0[1..OWNER_BYTES].copy_from_slice(&user);
+            scope
+        };
+        if !self.is_anonymous() {
+            return Ok(vec![of_user([0; OWNER_BYTES - 1])]);
+        }
+        let mut scopes = Vec::new();
+        let users = Scan { from: &[b'u', self.0[0]], to: Some(&[b'u', self.0[0] + 1]), backwards: false };
+        view.scan(COLUMN, users, &mut |key, _| {
+            scopes.extend(key.last_chunk().copied().map(of_user));
+            ControlFlow::Continue(())
+        })?;
+        Ok(scopes)
+    }
+
     /// For an index row without its session.
     pub fn missing(&self) -> EngineError {
         corrupt_row(&self.session_key())
@@ -205,7 +229,7 @@ pub fn add_usage(
 ) -> Result<u64, EngineError> {
     let total = &mut totals.bytes[usize::from(scope.is_session())];
     *total = total.checked_add_signed(bytes).ok_or_else(|| corrupt_row(TOTALS))?;
-    if scope.0[1..OWNER_BYTES] == [0; OWNER_BYTES - 1] {
+    if scope.is_anonymous() {
         return Ok(0);
     }
     let key = [b"u", &scope.0[..OWNER_BYTES]].concat();

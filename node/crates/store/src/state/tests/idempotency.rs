@@ -214,3 +214,16 @@ fn large_response_leaves_its_neighbours_theirs() {
     let results: Vec<_> = outcomes.into_iter().filter_map(|outcome| outcome.result).collect();
     assert!(matches!(results[..], [Answer::DeferredTxn(_), Answer::DeferredTxn(_), Answer::Txn(_)]));
 }
+
+#[test]
+fn write_is_not_executed_again_after_authentication_was_switched() {
+    for (before, after) in [("", "ann"), ("ann", "")] {
+        let mut member = Member::new();
+        member.apply(command::raise_feature_level(FeatureLevel::UNIQUE_SESSIONS));
+        let write = |session, user| of_user(in_session(put("k", 0), session, 1, 1), user);
+        member.apply_all(vec![write("other", "bob"), write("s", before)]);
+        assert_eq!(member.rejection(write("s", after)), Some(Reason::OutcomeNoLongerKnown), "from {before:?}");
+        assert_eq!(member.apply(write("s", before)).replay(), Replay::Whole);
+        assert_eq!(member.rejection(write("new", after)), None);
+    }
+}
