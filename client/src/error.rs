@@ -176,7 +176,10 @@ impl Error {
     /// every version of Holdfast. Only [`Error::execution_status`] shows whether a write was executed.
     #[must_use]
     pub fn reason(&self) -> Option<Reason> {
-        Reason::from_text(&self.message())
+        match self {
+            Self::WatchCanceled { reason } => Reason::quoted_in(reason),
+            other => Reason::from_text(&other.message()),
+        }
     }
 
     /// The server's text verbatim, if there is one.
@@ -210,6 +213,8 @@ mod tests {
         assert_eq!(Error::Compacted { compact_revision: 3 }.reason(), Some(Reason::Compacted));
         assert_eq!(Error::LeaseGone { id: 7 }.reason(), Some(Reason::LeaseNotFound));
         assert_eq!(Error::LeaseNotRenewed { id: 7 }.reason(), None);
+        let reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied".to_owned();
+        assert_eq!(Error::WatchCanceled { reason }.reason(), Some(Reason::PermissionDenied));
     }
 
     #[test]

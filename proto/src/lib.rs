@@ -24,6 +24,7 @@
 // Doc comments of generated code come from the `.proto` files, which are not Markdown.
 #![allow(rustdoc::all, clippy::all)]
 
+mod bytes_codec;
 #[doc(hidden)]
 pub mod grpc_timeout;
 mod member_role;
@@ -45,6 +46,8 @@ pub mod status_text;
 #[doc(hidden)]
 pub mod text;
 
+#[doc(hidden)]
+pub use bytes_codec::BytesCodec;
 pub use migration::{authorizes_while_fenced, is_fence_id, is_version_at_least};
 pub use roles::cluster_text;
 #[cfg(feature = "sizes")]

@@ -21,6 +21,7 @@
 #![warn(missing_docs)]
 
 mod bodies;
+mod enqueue_order;
 mod limits;
 mod locks;
 mod methods;

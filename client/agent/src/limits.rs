@@ -72,8 +72,8 @@ impl Resource {
 
 #[derive(Default)]
 pub(crate) struct Limits {
+    options: AgentOptions,
     /// By [`Resource`].
-    max: [usize; RESOURCES],
     used: [AtomicUsize; RESOURCES],
     /// Notified when the use of a resource falls to zero.
     unused: Notify,
@@ -93,10 +93,17 @@ pub(crate) struct Reservation {
 
 impl Limits {
     pub(crate) fn new(options: &AgentOptions) -> Arc<Self> {
-        let AgentOptions { calls_max, streams_max, watches_max, memory_bytes_max: memory, .. } = *options;
-        let half = memory.div_ceil(2);
-        let max = [calls_max, calls_max, streams_max, streams_max, watches_max, half, half, memory];
-        Arc::new(Self { max, ..Self::default() })
+        Arc::new(Self { options: options.clone(), ..Self::default() })
+    }
+
+    fn max(&self, resource: Resource) -> usize {
+        match resource {
+            Resource::Calls | Resource::UrgentCalls => self.options.calls_max,
+            Resource::Streams | Resource::KeepAliveStreams => self.options.streams_max,
+            Resource::Watches => self.options.watches_max,
+            Resource::WatchBytes | Resource::WatchQueueBytes => self.options.memory_bytes_max.div_ceil(2),
+            Resource::MemoryBytes => self.options.memory_bytes_max,
+        }
     }
 
     fn used(&self, resource: Resource) -> usize {
@@ -104,7 +111,7 @@ impl Limits {
     }
 
     pub(crate) fn is_exhausted(&self, resource: Resource) -> bool {
-        self.used(resource) >= self.max[resource as usize]
+        self.used(resource) >= self.max(resource)
     }
 
     /// Fails while the resource is exhausted.
@@ -114,7 +121,7 @@ impl Limits {
 
     /// Fails unless a message of `bytes` fits into the memory that is left.
     pub(crate) fn admit_message(self: &Arc<Self>, bytes: usize) -> Result<Reservation, Status> {
-        let max = self.max[Resource::MemoryBytes as usize];
+        let max = self.max(Resource::MemoryBytes);
         if bytes > max.max(SMALL_MESSAGE_BYTES_MAX) {
             self.rejections.fetch_add(1, Ordering::Relaxed);
             let mut status = Reason::ResponseTooLarge.to_status();

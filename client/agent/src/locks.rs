@@ -8,8 +8,6 @@
 //! The calls are not passed on, because a member deletes a waiter's key when its call ends. Each failover would send
 //! the waiter to the end of the queue. Here every step is a read or a keyed write, which any member can answer.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,7 +27,6 @@ use holdfast_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, ProclaimRequest, ProclaimResponse, ResignRequest, ResignResponse,
 };
 use holdfast_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tonic::{Response, Status};
 
@@ -43,23 +40,6 @@ const LEASE_TTL_S: i64 = 60;
 /// How long the creation or the deletion of a key is repeated, also after the application is gone.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Makes the calls for one key enqueue in the order of their arrival. Otherwise a call that the application has given
-/// up could take the key over from its successor, and then delete it.
-#[derive(Default)]
-pub(crate) struct EnqueueOrder {
-    by_key: Mutex<BTreeMap<Bytes, Weak<tokio::sync::Mutex<()>>>>,
-}
-
-impl EnqueueOrder {
-    fn of(&self, key: &Bytes) -> Arc<tokio::sync::Mutex<()>> {
-        let mut by_key = self.by_key.lock();
-        by_key.retain(|_, order| order.strong_count() > 0);
-        let order = by_key.get(key).and_then(Weak::upgrade).unwrap_or_default();
-        by_key.insert(key.clone(), Arc::downgrade(&order));
-        order
-    }
-}
 
 struct Candidate {
     call: AgentCall,
@@ -158,8 +138,8 @@ impl Candidate {
         let failure = vec![operation(Op::RequestRange(read)), operation(Op::RequestPut(take_over))];
         let txn = TxnRequest { failure, ..if_created_at(&key, 0, Op::RequestPut(put)) };
 
-        let order = self.call.agent.enqueue_order.of(&key);
-        let _turn = order.lock().await;
+        let order = self.call.agent.enqueue_order.of(key.clone());
+        let _turn = order.wait_for_turn().await;
         let mut doubts = 0;
         // Not for an application that is gone: it may have called again, and this call would take over the key.
         let failure = loop {

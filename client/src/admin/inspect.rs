@@ -77,7 +77,7 @@ impl Client {
 
     fn scan_route(&self, is_serializable: bool) -> Route {
         let timeout = Some(SCAN_TIMEOUT.max(self.core.options.request_timeout));
-        Route { timeout, is_scan: true, ..read_route(is_serializable) }
+        read_route(is_serializable).expensive(timeout)
     }
 }
 

@@ -114,7 +114,7 @@ where
 
     pub(super) fn latest_start(&self) -> rt::Instant {
         let latest = self.deadline - ((self.deadline - self.begun) / 10).min(FINAL_MARGIN_MAX);
-        if !self.route.is_scan {
+        if !self.route.fails_early {
             return latest;
         }
         latest.min(self.begun + self.core.options.request_timeout.min(self.deadline - self.begun))

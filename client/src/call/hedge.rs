@@ -97,7 +97,7 @@ where
         let after_silence = async {
             // Also for a write without a key: the pings keep the next ones away.
             self.core.wait_until_left(slot, Some(late_after)).await;
-            if self.route.is_scan || self.route.request_bytes > SMALL_WRITE_BYTES_MAX {
+            if self.route.is_expensive || self.route.request_bytes > SMALL_WRITE_BYTES_MAX {
                 self.wait_for_lasting_silence(slot).await;
             }
             if !self.can_add_attempt(overdue) || !Box::pin(self.take_retry_token()).await {

@@ -136,8 +136,10 @@ pub(crate) struct Route {
     pub(crate) is_idempotent: bool,
     /// Reads one key, so a late response means a slow member and not a large result.
     pub(crate) is_point_read: bool,
-    /// `timeout` is for the work of a member. If none accepts the request, it fails as early as other reads.
-    pub(crate) is_scan: bool,
+    /// Is expensive for a member, so only a lasting silence repeats it.
+    pub(crate) is_expensive: bool,
+    /// If no member accepts the request, it fails after the client's `request_timeout`, also with a later deadline.
+    pub(crate) fails_early: bool,
     /// A member answers from its own state.
     pub(crate) is_serializable: bool,
     pub(crate) max_staleness: Option<Duration>,
@@ -156,7 +158,8 @@ impl Route {
             request_bytes: 0,
             is_idempotent: false,
             is_point_read: false,
-            is_scan: false,
+            is_expensive: false,
+            fails_early: false,
             is_serializable: false,
             max_staleness: None,
             has_fallback: false,
@@ -169,6 +172,11 @@ impl Route {
 
     pub(crate) fn at(request_kind: RequestKind, address: &str) -> Self {
         Self { request_kind, target: Target::At(address.to_owned()), ..Self::read() }
+    }
+
+    /// For a request on which a member may work for `timeout`.
+    pub(crate) fn expensive(self, timeout: Option<Duration>) -> Self {
+        Self { timeout, is_expensive: true, fails_early: true, ..self }
     }
 
     /// Whether another endpoint could serve the request if one is slow.

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_proto::BytesCodec;
 use holdfast_proto::etcdserverpb::{ResponseHeader, TxnRequest};
 use holdfast_proto::metadata::REQUIRE_LEADER;
 use holdfast_proto::reason::Cause;
@@ -16,7 +17,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Response, Status};
 use tower::ServiceExt as _;
 
-use super::codec::{self, BytesCodec};
+use super::codec;
 use super::{Caller, status};
 use crate::call::{HasHeader, Route};
 use crate::client::RequestSettings;
@@ -120,7 +121,8 @@ impl Caller {
         if_repeated: Reason,
         work_time: Option<Duration>,
     ) -> Result<Option<Answer>, Status> {
-        let route = Route { is_idempotent: true, timeout: work_time, is_scan: work_time.is_some(), ..Route::write() };
+        let route = Route { is_idempotent: true, ..Route::write() };
+        let route = if work_time.is_some() { route.expensive(work_time) } else { route };
         let settings = RequestSettings { key: None, ..self.client.settings.clone() };
         let Failed { status, failures } = match self.send(path, route, settings, request).await {
             Ok(answer) => return Ok(Some(answer)),
@@ -138,8 +140,7 @@ impl Caller {
         request: Bytes,
     ) -> Result<Answer, Failed> {
         settings.deadline = self.deadline.map(|end| end - (rt::time_until(end) / 20).min(ANSWER_MARGIN_MAX));
-        // Such a caller gets the error of a missing quorum after the usual time, also if its deadline is later.
-        route.is_scan |= self.requires_leader();
+        route.fails_early |= self.requires_leader();
         if route.request_kind == RequestKind::Write && self.relay.lacks_quorum.load(Ordering::Relaxed) {
             // A member would hold the write until its deadline, and the caller would get an unknown outcome.
             require_leader(&mut settings);

@@ -1,9 +1,7 @@
-//! gRPC without decoding: messages as bytes, and the metadata that belongs to the two ends of a call.
+//! A gRPC client for messages of any type, and the metadata that belongs to the two ends of a call.
 
-use bytes::{Buf as _, BufMut as _, Bytes};
 use holdfast_proto::metadata::PRIMARY;
 use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::metadata::MetadataMap;
 
 use crate::connection::connect::Channel;
@@ -13,44 +11,6 @@ use crate::{Options, not_connected};
 /// server closes the connection on which it names the primary.
 const HOP_HEADERS: [&str; 8] =
     ["connection", "content-length", "content-type", "date", "host", "te", "user-agent", PRIMARY];
-
-/// Passes messages on unchanged, also fields that this version does not know.
-#[derive(Clone, Copy, Debug)]
-pub struct BytesCodec;
-
-impl Codec for BytesCodec {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for BytesCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put_slice(&message);
-        Ok(())
-    }
-}
-
-impl Decoder for BytesCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
-    }
-}
 
 /// A gRPC client that is ready for one call.
 pub(super) async fn ready(channel: Channel, options: &Options) -> Result<tonic::client::Grpc<Channel>, Status> {

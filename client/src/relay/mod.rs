@@ -29,7 +29,6 @@ use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 
 pub use self::call::{Answer, ReadKind, is_read_only};
-pub use self::codec::BytesCodec;
 pub use self::floor::RevisionFloor;
 pub use self::status::{for_caller, is_outcome_unknown, is_passing, is_token_error, not_executed, outcome_unknown};
 pub use self::stream::{Expect, Resumption, StreamKind, Upstream, passing_cancellation};

@@ -6,6 +6,7 @@ use holdfast_proto::etcdserverpb::ResponseHeader;
 use tonic::Status;
 
 use super::{Caller, status};
+use crate::auth::TOKEN_REASONS;
 use crate::coordination::lock_queue::queue_prefix;
 use crate::coordination::queue_place::QueuePlace;
 use crate::{Error, Reason, rt};
@@ -50,13 +51,15 @@ impl Caller {
 }
 
 fn to_status(error: &Error) -> Status {
-    let text = error.message();
-    let quoted = [Reason::InvalidAuthToken, Reason::OldAuthRevision, Reason::UserEmpty, Reason::PermissionDenied];
-    match (error, quoted.into_iter().find(|reason| reason.quote_in(&text).is_some())) {
+    match (error, error.reason()) {
         (Error::LockLost { .. }, _) => Reason::SessionExpired.to_status(),
-        (Error::LockBlocked { .. }, _) => Status::failed_precondition(format!("holdfast: {text}")),
-        (_, Some(reason)) => reason.to_status(),
-        (Error::WatchCanceled { .. }, None) => Status::failed_precondition(format!("holdfast: {text}")),
-        (_, None) => status::from_error(error, &[]),
+        // Clients compare the whole text of these, and log in again.
+        (_, Some(reason)) if TOKEN_REASONS.contains(&reason) || reason == Reason::PermissionDenied => {
+            reason.to_status()
+        }
+        (Error::LockBlocked { .. } | Error::WatchCanceled { .. }, _) => {
+            Status::failed_precondition(format!("holdfast: {error}"))
+        }
+        _ => status::from_error(error, &[]),
     }
 }

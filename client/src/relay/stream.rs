@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::Stream;
+use holdfast_proto::BytesCodec;
 use holdfast_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use holdfast_proto::metadata::REQUIRE_LEADER;
 use http::uri::PathAndQuery;
@@ -12,7 +13,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Status, Streaming};
 
 use super::Caller;
-use super::codec::{self, BytesCodec};
+use super::codec;
 use crate::client_core::ClientCore;
 use crate::connection::endpoints::{Claim, Connection, Endpoint, Target};
 use crate::connection::silence::{self, Wait};

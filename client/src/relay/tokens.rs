@@ -19,7 +19,7 @@ use tonic::metadata::MetadataMap;
 use crate::call::idempotency::KeySource;
 use crate::{Client, rt};
 
-/// A further token replaces the one that was unused longest. That costs its caller only a new session.
+/// A further token replaces the half that was unused longest. That costs their callers only a new session.
 const TOKENS_MAX: usize = 1024;
 /// A tenth of the default lifetime of a simple token.
 const SHOW_INTERVAL: Duration = Duration::from_secs(30);
@@ -43,8 +43,9 @@ impl Tokens {
         let (digest, now) = (digest_of(metadata)?, rt::Instant::now());
         let mut by_digest = self.by_digest.lock();
         if by_digest.len() >= TOKENS_MAX && !by_digest.contains_key(&digest) {
-            let oldest = by_digest.iter().min_by_key(|(_, (_, called_at))| *called_at).map(|(digest, _)| *digest);
-            by_digest.retain(|digest, _| Some(*digest) != oldest);
+            let mut times: Vec<_> = by_digest.values().map(|(_, called_at)| *called_at).collect();
+            let median = *times.select_nth_unstable(TOKENS_MAX / 2).1;
+            by_digest.retain(|_, (_, called_at)| *called_at > median);
         }
         let new = || (Arc::new(Token { keys: Arc::default(), shown_at: Mutex::new(now) }), now);
         let (token, called_at) = by_digest.entry(digest).or_insert_with(new);

@@ -6,17 +6,18 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use holdfast_base::memory::Reservation;
 use holdfast_base::rt::{self, ResponseKind};
+use holdfast_proto::BytesCodec;
 use holdfast_proto::metadata::REPLAYED;
 use http::request::Parts;
 use http::{HeaderMap, header};
 use prost::Message;
 use prost_reflect::MessageDescriptor;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder, Streaming};
+use tonic::codec::Streaming;
 use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue, MetadataMap};
 use tonic::{Code, Request, Status};
 
@@ -104,7 +105,8 @@ async fn call_grpc(
     extensions.insert(FromGateway);
     let memory = net::call_memory(&extensions);
     let mut client = tonic::client::Grpc::new(grpc).max_decoding_message_size(usize::MAX);
-    let codec = EncodedCodec;
+    // The messages are encoded already, because converting them may take long.
+    let codec = BytesCodec;
     let path = types.path.clone();
     match types.streaming {
         StreamingKind::Unary => {
@@ -278,43 +280,6 @@ fn token(authorization: &AsciiMetadataValue) -> AsciiMetadataValue {
         _ => bytes,
     };
     AsciiMetadataValue::try_from(bare.trim_ascii()).unwrap_or_else(|_| authorization.clone())
-}
-
-/// For messages that are encoded already, because converting them may take long.
-struct EncodedCodec;
-
-impl Codec for EncodedCodec {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for EncodedCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        out.put(message);
-        Ok(())
-    }
-}
-
-impl Decoder for EncodedCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(message.copy_to_bytes(message.remaining())))
-    }
 }
 
 #[cfg(test)]

@@ -29,6 +29,12 @@ impl Reason {
         matching.max_by_key(|reason| reason.beginning().len())
     }
 
+    /// The reason for the cancellation of a watch, whose `text` may have `rpc error: code = ... desc = ` in front.
+    #[doc(hidden)]
+    pub fn quoted_in(text: &str) -> Option<Self> {
+        Self::from_text(text).or_else(|| Self::from_text(text.split_once(" desc = ")?.1))
+    }
+
     /// The status with this reason's code, text and name.
     pub fn to_status(self) -> Status {
         self.attach_to(Status::new(self.code(), self.text()))
