@@ -11,7 +11,7 @@
 #   N=100000             `differential`: number of requests; SEED and N of a report reproduce a difference
 #   MINUTES=5            `jepsen`: duration; SEED=1234 sets the first seed; JEPSEN='--nemesis kill,one-way' etc.
 #   MINUTES=20           `fuzz`: duration of each target; TARGET=request runs only that one
-#   AGENT=1              `clientv3`, `robustness`: the clients go through `holdfast agent`
+#   AGENT=1              `clientv3`, `robustness`, `kubernetes`: the clients go through `holdfast agent`
 #   OBJECTS=50000        `kubernetes`: number of custom resources
 #   MINUTES=5            `corruption`: duration; SEED sets the first seed, JEPSEN='--damage block' the kind
 #   PODS=900             `kubernetes`: size of the deployment

@@ -4,12 +4,15 @@
 #   storage     the tests of Kubernetes' storage layer (k8s.io/apiserver: etcd3 store, watch cache) on Holdfast and, for
 #               comparison, on etcd; a new cluster of three members for each test
 #   objects     two API servers write custom resources to three members, which are killed and restarted
+#   freeze      an API server behind `holdfast agent` must stall for less than 1 s, whichever member is frozen
 #   pods        a whole control plane runs a deployment on simulated nodes, while members are killed and restarted
 #   migration   a control plane with three API servers moves from etcd while pods are created, then its pods move to a
 #               second cluster, and it goes back to etcd
 #   split       what --etcd-servers-overrides stores in a second cluster
 #
 #   HOLDFAST_BIN=target/debug/holdfast   the server; holdfastctl is beside it
+#   AGENT=1                              Kubernetes reaches Holdfast through the agent, except in `split`; AGENT=0 shows
+#                                        how `freeze` fails without it
 #   PEERS_DIR=target/peers               folder with etcd and etcdutl, built by `make peers`
 #   COMPAT_DIR=target/compat             folder for programs and logs; kept for the next run
 #   KUBERNETES_DIR=                      folder with the programs of Kubernetes, like the `bin` of conda-forge's
@@ -32,7 +35,7 @@ dir=$(realpath "${COMPAT_DIR:-$root/target/compat}/kubernetes")
 # Variables for other clusters must not apply here.
 unset "${!ETCD@}" "${!HOLDFAST@}" KUBECONFIG
 parts=("$@")
-[ "${#parts[@]}" -gt 0 ] || parts=(storage objects pods migration split)
+[ "${#parts[@]}" -gt 0 ] || parts=(storage objects freeze pods migration split)
 
 command -v go >/dev/null || skip_rest "all parts: Go is not installed, but is needed to build Kubernetes"
 [ -x "$holdfast" ] || { echo "no server: $holdfast; cargo build --workspace --bins, or set HOLDFAST_BIN"; exit 1; }
@@ -156,6 +159,8 @@ control_plane() {
 
 objects() { control_plane objects -count "${OBJECTS:-50000}"; }
 
+freeze() { AGENT=${AGENT:-1} control_plane freeze; }
+
 pods() { control_plane pods -count "${PODS:-900}"; }
 
 migration() {
@@ -170,7 +175,7 @@ split() {
 
 for part in "${parts[@]}"; do
     case $part in
-        storage | objects | pods | migration | split) "$part" ;;
+        storage | objects | freeze | pods | migration | split) "$part" ;;
         *) echo "unknown part: $part"; exit 1 ;;
     esac
 done

@@ -2,6 +2,7 @@
 //
 //   - objects: while many custom resources are written, the leader is killed, the history is compacted, and all members
 //     and an API server are restarted. Then lists, watches and all members must contain every acknowledged write.
+//   - freeze: each member is frozen in turn. No request may fail, or take as long as a second.
 //   - pods: a deployment grows, is replaced and deleted on simulated nodes, while members fail.
 //   - migration: a control plane moves from etcd to Holdfast while pods are created, and then its pods to a second cluster.
 //     No request may fail, and a cut-over may cause no relist. At the end it goes back to etcd, with a snapshot.
@@ -46,7 +47,7 @@ type controlPlane struct {
 }
 
 func main() {
-	test := flag.String("test", "objects", "the test: objects, pods or migration")
+	test := flag.String("test", "objects", "the test: objects, freeze, pods or migration")
 	binaries := flag.String("binaries", "", "the folder with kube-apiserver, kubectl and the server, called etcd. For pods, "+
 		"also kube-controller-manager and kube-scheduler; for migration, also holdfastctl, etcdutl and, as etcd-original, etcd")
 	count := flag.Int("count", 0, "number of objects or pods")
@@ -87,6 +88,7 @@ func run(ctx context.Context, test, folder, binaries string, count int) error {
 		servers int
 	}{
 		"objects":   {plane.runObjects, holdfastProgram, 2},
+		"freeze":    {plane.runFreeze, holdfastProgram, 1},
 		"pods":      {plane.runPods, holdfastProgram, 2},
 		"migration": {plane.runMigration, etcdProgram, 3},
 	}
@@ -115,7 +117,7 @@ func (p *controlPlane) start(ctx context.Context, store string, servers int) err
 	}
 	for i := range servers {
 		binary, folder := filepath.Join(p.binaries, "kube-apiserver"), filepath.Join(p.folder, fmt.Sprintf("apiserver%d", i))
-		server, err := NewAPIServer(binary, folder, p.credentials, p.cluster.Endpoints)
+		server, err := NewAPIServer(binary, folder, p.credentials, p.cluster.ClientEndpoints())
 		if err != nil {
 			return err
 		}

@@ -134,7 +134,7 @@ func (m *migration) startClients(ctx context.Context, fail func(error)) (stopCon
 }
 
 func (m *migration) moveIn(ctx context.Context, etcd, holdfast store) error {
-	redirect := func(server *APIServer) { server.Storage = holdfast.Endpoints }
+	redirect := func(server *APIServer) { server.Storage = holdfast.ClientEndpoints() }
 	return m.move(ctx, etcd, holdfast, "", redirect, func() error {
 		if err := checkLeasesExpire(ctx, etcd, holdfast); err != nil {
 			return err
@@ -146,7 +146,7 @@ func (m *migration) moveIn(ctx context.Context, etcd, holdfast store) error {
 }
 
 func (m *migration) splitOffPods(ctx context.Context, first, second store) error {
-	redirect := func(server *APIServer) { server.Overrides = "/pods#" + strings.Join(second.Endpoints, ";") }
+	redirect := func(server *APIServer) { server.Overrides = "/pods#" + strings.Join(second.ClientEndpoints(), ";") }
 	return m.move(ctx, first, second, podKeys, redirect, func() error {
 		return errors.Join(
 			m.ctl(ctx, first, "switch", "on", "prefix-writes", "--prefix", podKeys),

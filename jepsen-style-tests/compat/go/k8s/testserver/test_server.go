@@ -3,6 +3,7 @@
 //
 //	TEST_ETCD=path       the server: etcd, or holdfast called etcd
 //	TEST_ETCD_MEMBERS=3  number of members of each cluster
+//	AGENT=1              the client reaches Holdfast through `holdfast agent`
 package testserver
 
 import (
@@ -67,8 +68,9 @@ func RunEtcd(t T, settings ...any) *kubernetes.Client {
 	if err := harness.AwaitReady(tls, cluster.Members...); err != nil {
 		t.Fatal(err)
 	}
+	cluster.AgentFlags = agentFlags(config)
 	client, err := kubernetes.New(clientv3.Config{
-		Endpoints:   cluster.Endpoints,
+		Endpoints:   cluster.ClientEndpoints(),
 		TLS:         tls,
 		DialTimeout: 10 * time.Second,
 		Logger:      zap.NewNop(),
@@ -93,9 +95,22 @@ func flags(config *embed.Config) []string {
 	if quota := config.QuotaBackendBytes; quota > 0 {
 		flags = append(flags, "--quota-backend-bytes", strconv.FormatInt(quota, 10))
 	}
-	if tls := config.ClientTLSInfo; tls.CertFile != "" {
-		flags = append(flags, "--cert-file", tls.CertFile, "--key-file", tls.KeyFile)
-		flags = append(flags, "--trusted-ca-file", tls.TrustedCAFile)
+	return append(flags, listenerFlags(config)...)
+}
+
+func listenerFlags(config *embed.Config) []string {
+	tls := config.ClientTLSInfo
+	if tls.CertFile == "" {
+		return nil
 	}
-	return flags
+	return []string{"--cert-file", tls.CertFile, "--key-file", tls.KeyFile, "--trusted-ca-file", tls.TrustedCAFile}
+}
+
+// agentFlags gives an agent the members' certificate, for both directions.
+func agentFlags(config *embed.Config) []string {
+	tls := config.ClientTLSInfo
+	if tls.CertFile == "" {
+		return nil
+	}
+	return append(listenerFlags(config), "--cert", tls.CertFile, "--key", tls.KeyFile, "--cacert", tls.TrustedCAFile)
 }
