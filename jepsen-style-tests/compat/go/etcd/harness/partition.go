@@ -16,8 +16,9 @@ import (
 func (c *Cluster) AddPeerProxies() {
 	for _, callee := range c.Members {
 		callee.PeerURL = "http://" + NewProxy(RouteTo(callee.ListenPeerURL), func(connection net.Conn) Gate {
-			// Only when needed, because the search is slow.
 			caller := sync.OnceValue(func() *Member { return findCaller(connection, c.Members) })
+			// The search is slow. At the start of a partition, it would hold up the links between the other members.
+			go caller()
 			return func() bool {
 				isolated := c.isolated.Load()
 				return isolated == nil || isolated != callee && isolated != caller()
@@ -62,10 +63,11 @@ func findCaller(connection net.Conn, members []*Member) *Member {
 		}
 	}
 	for _, m := range members {
-		if m.Process() == nil {
+		process := m.Process()
+		if process == nil {
 			continue
 		}
-		for _, descriptor := range Must(filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", m.Process().Pid))) {
+		for _, descriptor := range Must(filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", process.Pid))) {
 			if link, _ := os.Readlink(descriptor); slices.Contains(sockets, link) {
 				return m
 			}
