@@ -10,8 +10,13 @@ use tokio::sync::{Mutex as FairMutex, MutexGuard};
 
 #[derive(Default)]
 pub(crate) struct EnqueueOrder {
-    /// With the number of calls for the key.
-    by_key: Mutex<BTreeMap<Bytes, (Arc<FairMutex<()>>, usize)>>,
+    by_key: Mutex<BTreeMap<Bytes, CallsForKey>>,
+}
+
+#[derive(Default)]
+struct CallsForKey {
+    turn: Arc<FairMutex<()>>,
+    calls: usize,
 }
 
 /// One call for a key. The last one removes the key.
@@ -24,7 +29,7 @@ pub(crate) struct KeyOrder<'a> {
 impl EnqueueOrder {
     pub(crate) fn of(&self, key: Bytes) -> KeyOrder<'_> {
         let mut by_key = self.by_key.lock();
-        let (turn, calls) = by_key.entry(key.clone()).or_default();
+        let CallsForKey { turn, calls } = by_key.entry(key.clone()).or_default();
         *calls += 1;
         KeyOrder { all: self, key, turn: Arc::clone(turn) }
     }
@@ -39,7 +44,7 @@ impl KeyOrder<'_> {
 impl Drop for KeyOrder<'_> {
     fn drop(&mut self) {
         let mut by_key = self.all.by_key.lock();
-        let (_, calls) = by_key.get_mut(&self.key).expect("a key stays while it has a call");
+        let CallsForKey { calls, .. } = by_key.get_mut(&self.key).expect("a key stays while it has a call");
         *calls -= 1;
         if *calls == 0 {
             by_key.remove(&self.key);
@@ -57,7 +62,7 @@ mod tests {
     fn calls_for_one_key_take_turns_and_leave_nothing() {
         let order = EnqueueOrder::default();
         let calls = ["a", "a", "b"].map(|key| order.of(key.into()));
-        let has_turn = |call: &KeyOrder| call.wait_for_turn().now_or_never().is_some();
+        let has_turn = |call: &KeyOrder<'_>| call.wait_for_turn().now_or_never().is_some();
         let first = calls[0].wait_for_turn().now_or_never();
         assert_eq!([has_turn(&calls[1]), has_turn(&calls[2])], [false, true]);
         drop(first);
