@@ -145,6 +145,11 @@ fn reject_unknown_callers(settings: &AgentSettings) -> Result<(), ConfigError> {
              require client certificates with https and --trusted-ca-file (docs/operate/agent.md#tls-and-identity)"
         ));
     }
+    // The operator has chosen certificates over loopback, which every process reaches. A socket has its permissions.
+    let is_plain_tcp = |url: &&String| !has_tls(url) && !url.starts_with("unix");
+    if let Some(url) = settings.listen_client_urls.iter().find(is_plain_tcp).filter(|_| requires_certificates) {
+        return conflict(format!("--trusted-ca-file does not protect {url}, where --cert is lent to all; use https"));
+    }
     let lists = [("cors", &settings.access.origins), ("host-whitelist", &settings.access.hosts)];
     match lists.iter().find(|(_, list)| **list == AllowList::Everyone) {
         Some((name, _)) => {

@@ -52,6 +52,8 @@ fn certificate_is_lent_only_to_local_or_verified_callers() {
         assert!(error.starts_with("--cert would lend its user to every "), "{rejected}: {error}");
         agent(&format!("endpoints=n1:2379 {rejected}")).unwrap();
     }
+    let without_https = agent(&format!("{CERT} listen-client-urls=http://127.0.0.1:1 {SERVER} trusted-ca-file=/ca"));
+    assert!(without_https.unwrap_err().starts_with("--trusted-ca-file does not protect"));
 }
 
 #[test]
