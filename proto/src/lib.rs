@@ -45,6 +45,7 @@ mod roles;
 pub mod status_text;
 #[doc(hidden)]
 pub mod text;
+mod txn;
 
 #[doc(hidden)]
 pub use bytes_codec::BytesCodec;

@@ -106,7 +106,7 @@ impl Unary {
             ("etcdserverpb.KV", "Compact") => Self::Compact,
             ("holdfast.v1.GuardedKv", "Put") => Self::Write(Write::GuardedPut),
             ("holdfast.v1.GuardedKv", "DeleteRange") => Self::Write(Write::GuardedDeleteRange),
-            ("holdfast.v1.GuardedKv", "Txn") => Self::Write(Write::GuardedTxn),
+            ("holdfast.v1.GuardedKv", "Txn" | "ExtendedTxn") => Self::Write(Write::GuardedTxn),
             ("etcdserverpb.Lease", "LeaseGrant") => Self::Write(Write::LeaseGrant),
             ("etcdserverpb.Lease", "LeaseRevoke") => Self::Write(Write::LeaseRevoke),
             ("etcdserverpb.Cluster", "MemberList") => Self::MemberList,

@@ -377,7 +377,7 @@ impl State {
             "Txn" => grpc(&pb::TxnResponse { header, succeeded: true, responses: Vec::new() }),
             "LeaseGrant" => grpc(&pb::LeaseGrantResponse { header, id: 7, ttl: 600, ..Default::default() }),
             // The header is field 1 of every response.
-            _ => grpc(&pb::PutResponse { header, prev_kv: None }),
+            _ => grpc(&pb::PutResponse { header, ..Default::default() }),
         };
         if record.is_some() {
             response.headers_mut().insert(REPLAYED, http::HeaderValue::from_static(self.kept));

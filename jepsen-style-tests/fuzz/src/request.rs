@@ -118,7 +118,7 @@ pub(crate) fn accepted_command(input: &mut Input<'_>) -> Option<Command> {
         }
         5 => {
             let grant: LeaseGrantRequest = decoded(input, "etcdserverpb.LeaseGrantRequest")?;
-            let is_valid = validate::lease_grant(&grant, limits.lease_ttl_s_max).is_ok();
+            let is_valid = validate::ttl(grant.ttl, limits.lease_ttl_s_max).is_ok();
             is_valid.then(|| command::lease_grant(grant, Duration::from_secs(2)))
         }
         6 => decoded::<LeaseRevokeRequest>(input, "etcdserverpb.LeaseRevokeRequest").map(command::lease_revoke),

@@ -82,7 +82,9 @@ async fn serve_call(
 fn answer_call(path: &str, body: Bytes, zeros: &Bytes) -> Result<Bytes, Status> {
     let header = Some(ResponseHeader { cluster_id: 1, member_id: 1, revision: 1, raft_term: 1, leader_id: 1 });
     match path {
-        "/etcdserverpb.KV/Put" => unframe::<PutRequest>(body).map(|_| frame(&PutResponse { header, prev_kv: None })),
+        "/etcdserverpb.KV/Put" => {
+            unframe::<PutRequest>(body).map(|_| frame(&PutResponse { header, ..PutResponse::default() }))
+        }
         "/etcdserverpb.KV/Range" => {
             let key = unframe::<RangeRequest>(body)?.key;
             let value = zeros.slice(..value_bytes_of(&key).unwrap_or(0).min(VALUE_BYTES_MAX));

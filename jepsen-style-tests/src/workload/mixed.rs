@@ -4,6 +4,7 @@
 
 use futures::future::BoxFuture;
 
+use super::counter::Counter;
 use super::{Workload, WorkloadContext, WorkloadKind};
 use crate::history::OperationCounts;
 use crate::report::{Count, Violation};
@@ -19,7 +20,7 @@ const PARTS: [WorkloadKind; 7] = [
 ];
 
 pub struct Mixed {
-    parts: Vec<(WorkloadKind, Box<dyn Workload>)>,
+    parts: Vec<Box<dyn Workload>>,
 }
 
 fn with_fewer_clients(context: &WorkloadContext) -> WorkloadContext {
@@ -28,20 +29,21 @@ fn with_fewer_clients(context: &WorkloadContext) -> WorkloadContext {
 
 impl Mixed {
     pub fn new(context: &WorkloadContext) -> Self {
-        Self { parts: PARTS.into_iter().map(|kind| (kind, kind.build(context))).collect() }
+        let counter: Box<dyn Workload> = Box::new(Counter::default());
+        Self { parts: PARTS.into_iter().map(|kind| kind.build(context)).chain([counter]).collect() }
     }
 }
 
 impl Workload for Mixed {
     fn clients(&self, context: &WorkloadContext) -> Vec<BoxFuture<'static, ()>> {
         let context = with_fewer_clients(context);
-        self.parts.iter().flat_map(|(_, part)| part.clients(&context)).collect()
+        self.parts.iter().flat_map(|part| part.clients(&context)).collect()
     }
 
     fn final_reads(&self, context: &WorkloadContext) -> BoxFuture<'static, ()> {
         let context = with_fewer_clients(context);
         let final_reads: Vec<BoxFuture<'static, ()>> =
-            self.parts.iter().map(|(_, part)| part.final_reads(&context)).collect();
+            self.parts.iter().map(|part| part.final_reads(&context)).collect();
         Box::pin(async move {
             for final_read in final_reads {
                 final_read.await;
@@ -50,14 +52,14 @@ impl Workload for Mixed {
     }
 
     fn check(&self) -> Vec<Violation> {
-        self.parts.iter().flat_map(|(_, part)| part.check()).collect()
+        self.parts.iter().flat_map(|part| part.check()).collect()
     }
 
     fn operation_counts(&self) -> OperationCounts {
-        self.parts.iter().fold(OperationCounts::default(), |tally, (_, part)| tally.and(part.operation_counts()))
+        self.parts.iter().fold(OperationCounts::default(), |tally, part| tally.and(part.operation_counts()))
     }
 
     fn counts(&self) -> Vec<Count> {
-        self.parts.iter().flat_map(|(_, part)| part.counts()).collect()
+        self.parts.iter().flat_map(|part| part.counts()).collect()
     }
 }

@@ -10,6 +10,7 @@
 //!   compaction   reads and watches of history that is being compacted
 //!   membership   adds and removes learners: the list of members is linearizable
 //!   mixed        most of these on one store
+//!   counter      only in `mixed`: each addition counts once, and a put with a TTL leaves no lease behind
 //!   lock         a register under a lock: guarded writes lose nothing, plain ones may
 //! ```
 //!
@@ -23,6 +24,7 @@
 
 mod client;
 mod compaction;
+mod counter;
 mod keys;
 mod lease;
 mod list_append;

@@ -62,6 +62,7 @@ impl IntoStatus for InvalidRequest {
             InvalidRequest::StreamSorted => stream_sorted(),
             InvalidRequest::StreamFiltered => stream_filtered(),
             InvalidRequest::TtlTooLarge => lease_ttl_too_large(),
+            InvalidRequest::NegativeTtl => bad_ttl(),
         }
     }
 }
@@ -88,6 +89,8 @@ pub fn from_rejection(rejection: &Rejection) -> Status {
         RejectionReason::NoSpace => no_space(),
         RejectionReason::Corrupt => corrupt(),
         RejectionReason::ChecksumMismatch => with_detail(&corrupt(), &rejection.detail),
+        RejectionReason::NotACounter => not_a_counter(),
+        RejectionReason::CounterOverflow => counter_overflow(),
         RejectionReason::Fenced => with_detail(&fenced(), &rejection.detail),
         RejectionReason::AuthUserEmpty => user_empty(),
         RejectionReason::AuthOldRevision => old_auth_revision(),

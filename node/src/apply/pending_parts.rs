@@ -210,7 +210,10 @@ mod tests {
 
     fn outcome(revision: i64) -> Outcome {
         let header = Some(ResponseHeader { revision, ..Default::default() });
-        Outcome { result: Some(outcome::Result::Put(PutResponse { header, prev_kv: None })), ..Outcome::default() }
+        Outcome {
+            result: Some(outcome::Result::Put(PutResponse { header, ..Default::default() })),
+            ..Outcome::default()
+        }
     }
 
     fn at(term: u64, index: u64) -> LogId {

@@ -49,7 +49,8 @@ const LAYERS: [Layer; 12] = [
 ];
 
 /// Allowed imports within a layer: importer, imported module, reason. Never in both directions.
-const NEIGHBOURS: [(&str, &str, &str); 22] = [
+const NEIGHBOURS: [(&str, &str, &str); 23] = [
+    ("lease", "mvcc", "the owner of a lease is stored like the author of an event"),
     ("policy", "lease", "the fence of a prefix keeps the leases of its keys"),
     ("replication", "etcd_snapshot", "a migration begins with a snapshot of etcd"),
     ("codec", "types", "records and keys contain ids and revisions"),

@@ -78,6 +78,13 @@ reasons! {
     InvalidAuthManagement invalid_auth_management InvalidArgument "etcdserver: invalid auth management";
     PasswordTooLong password_too_long InvalidArgument "holdfast: password longer than 72 bytes";
     KeyReused key_reused InvalidArgument "holdfast: idempotency key reused with another request";
+    BadTtl bad_ttl InvalidArgument "holdfast: TTL must be above zero";
+    NotACounter not_a_counter FailedPrecondition "holdfast: value is not a 64-bit integer in decimal";
+    CounterOverflow counter_overflow OutOfRange "holdfast: sum does not fit into a 64-bit integer";
+    PutNeedsUpgrade put_needs_upgrade FailedPrecondition
+        "holdfast: counters and puts with a TTL need feature level 6; finish the upgrade";
+    PutNeedsCutover put_needs_cutover FailedPrecondition
+        "holdfast: counters and puts with a TTL need the cut-over of the migration";
     Compacted compacted OutOfRange "etcdserver: mvcc: required revision has been compacted";
     FutureRevision future_revision OutOfRange "etcdserver: mvcc: required revision is a future revision";
     LeaseTtlTooLarge lease_ttl_too_large OutOfRange "etcdserver: too large lease TTL";

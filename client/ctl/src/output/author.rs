@@ -25,7 +25,7 @@ pub(crate) fn who(author: Option<&Author>) -> String {
         (user, address) => format!("{user} from {address}"),
     };
     match author.cause() {
-        Cause::Request => client,
+        Cause::Request | Cause::PutWithTtl => client,
         Cause::LeaseExpired => "lease expired".to_owned(),
         Cause::LeaseRevoked => format!("lease revoked by {client}"),
     }

@@ -104,6 +104,7 @@ impl Generator {
             prev_kv: self.rng.percent(30),
             ignore_value,
             ignore_lease,
+            ..pb::PutRequest::default()
         }
     }
 

@@ -219,7 +219,8 @@ fn recipe_rows() -> Vec<Row> {
     let guarded = rows! { "holdfast.v1.GuardedKv":
         "Put" ReadWrite v1::GuardedPutRequest { guard: guard(), put: Some(put()) };
         "DeleteRange" ReadWrite v1::GuardedDeleteRangeRequest { guard: guard(), delete_range: Some(delete) };
-        "Txn" ReadWrite v1::GuardedTxnRequest { guard: guard(), txn: Some(txn) };
+        "Txn" ReadWrite v1::GuardedTxnRequest { guard: guard(), txn: Some(txn.clone()) };
+        "ExtendedTxn" ReadWrite v1::GuardedTxnRequest { guard: guard(), txn: Some(txn) };
     };
     [lock, election, guarded].into_iter().flatten().collect()
 }

@@ -21,7 +21,7 @@ use holdfast_store::state::{command, read_txn, validate};
 use holdfast_store::storage::{CountedView, View};
 use tonic::{Request, Response, Status};
 
-use super::range_stream;
+use super::{extended_put, range_stream};
 use crate::api::ApiOptions;
 use crate::api::call::authenticator::authorize_in;
 use crate::api::call::shutdown::TerminationSignal;
@@ -170,11 +170,12 @@ impl KvService {
 
     pub async fn answer_put(
         &self,
-        request: PutRequest,
+        mut request: PutRequest,
         guard: Result<Option<Guard>, Status>,
         call: CallContext,
     ) -> Result<PutResponse, Status> {
         validate::put(&request).or_status()?;
+        extended_put::prepare_put(&self.context, &mut request)?;
         let command = command::guarded(command::put(request), guard?);
         let mut response = self
             .context
@@ -247,10 +248,11 @@ impl KvService {
 
     async fn propose_txn(
         &self,
-        request: TxnRequest,
+        mut request: TxnRequest,
         guard: Option<Guard>,
         call: CallContext,
     ) -> Result<TxnResponse, Status> {
+        extended_put::prepare_txn(&self.context, &mut request)?;
         let command = command::guarded(command::txn(request), guard);
         let mut response = self
             .context

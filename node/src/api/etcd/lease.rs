@@ -87,7 +87,7 @@ impl LeaseService {
         mut request: LeaseGrantRequest,
         call: CallContext,
     ) -> Result<LeaseGrantResponse, Status> {
-        validate::lease_grant(&request, self.context.member().limits().lease_ttl_s_max).or_status()?;
+        validate::ttl(request.ttl, self.context.member().limits().lease_ttl_s_max).or_status()?;
         if request.id == 0 {
             request.id = generate_lease_id();
         }
@@ -177,7 +177,7 @@ impl LeaseService {
 }
 
 /// Generates a lease ID. Positive, because clients use it where a sign would not fit.
-fn generate_lease_id() -> i64 {
+pub(super) fn generate_lease_id() -> i64 {
     loop {
         let id = (rt::random_u64() >> 1).cast_signed();
         if id != 0 {

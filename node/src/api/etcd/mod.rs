@@ -5,6 +5,7 @@
 
 pub(super) mod auth;
 pub(super) mod cluster;
+mod extended_put;
 pub(super) mod health;
 pub(super) mod kv;
 pub(super) mod lease;

@@ -20,6 +20,7 @@ pub struct GuardedKvService {
     put: RpcMethod,
     delete_range: RpcMethod,
     txn: RpcMethod,
+    extended_txn: RpcMethod,
 }
 
 impl GuardedKvService {
@@ -29,6 +30,7 @@ impl GuardedKvService {
             put: context.rpc(Unary, SERVICE, "Put").data_write(),
             delete_range: context.rpc(Unary, SERVICE, "DeleteRange").data_write(),
             txn: context.rpc(Unary, SERVICE, "Txn").data_write(),
+            extended_txn: context.rpc(Unary, SERVICE, "ExtendedTxn").data_write(),
         }
     }
 }
@@ -57,5 +59,14 @@ impl GuardedKv for GuardedKvService {
             self.kv.reply_txn(txn.unwrap_or_default(), guards::from_message(guard), call)
         };
         self.txn.unary_about(request.get_ref().txn.as_ref().and_then(kv::first_key), request, work).await
+    }
+
+    async fn extended_txn(&self, request: Request<GuardedTxnRequest>) -> Result<Response<TxnResponse>, Status> {
+        let guard = match request.get_ref().guard.clone() {
+            Some(guard) => guards::from_message(Some(guard)),
+            None => guards::from_metadata(request.metadata()),
+        };
+        let work = |GuardedTxnRequest { txn, .. }, call| self.kv.reply_txn(txn.unwrap_or_default(), guard, call);
+        self.extended_txn.unary_about(request.get_ref().txn.as_ref().and_then(kv::first_key), request, work).await
     }
 }

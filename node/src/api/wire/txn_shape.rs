@@ -28,18 +28,24 @@ use crate::api::message_bytes_max;
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const GUARDED_TXN: &str = "/holdfast.v1.GuardedKv/Txn";
+const EXTENDED_TXN: &str = "/holdfast.v1.GuardedKv/ExtendedTxn";
 
-/// Takes the two methods with a transaction from the generated servers, whose decoder cannot be replaced.
+/// Takes the methods with a transaction from the generated servers, whose decoder cannot be replaced.
 pub fn add_routes(routes: Routes, kv: Arc<impl Kv>, guarded: Arc<impl GuardedKv>, limits: &Limits) -> Routes {
     let txn = route(TXN, limits, move |request| {
         let kv = Arc::clone(&kv);
         async move { kv.txn(request).await }
     });
+    let extended = Arc::clone(&guarded);
+    let extended_txn = route(EXTENDED_TXN, limits, move |request| {
+        let extended = Arc::clone(&extended);
+        async move { extended.extended_txn(request).await }
+    });
     let guarded_txn = route(GUARDED_TXN, limits, move |request| {
         let guarded = Arc::clone(&guarded);
         async move { guarded.txn(request).await }
     });
-    routes.into_axum_router().route(TXN, txn).route(GUARDED_TXN, guarded_txn).into()
+    routes.into_axum_router().route(TXN, txn).route(GUARDED_TXN, guarded_txn).route(EXTENDED_TXN, extended_txn).into()
 }
 
 fn route<Q, F>(
@@ -119,7 +125,7 @@ impl Kind {
 pub fn check(path: &str, message: &[u8], mut parts_max: usize) -> Result<(), Status> {
     let kind = match path {
         TXN => Kind::Txn,
-        GUARDED_TXN => Kind::GuardedTxn,
+        GUARDED_TXN | EXTENDED_TXN => Kind::GuardedTxn,
         _ => return Ok(()),
     };
     walk(kind, message, TXN_DEPTH_MAX, &mut parts_max)

@@ -37,6 +37,8 @@ pub(super) async fn forward(
         return Err(grpc_status::guards_need_cutover());
     } else if command.idempotency.is_some() {
         return Err(grpc_status::keys_need_cutover());
+    } else if is_extended(request) {
+        return Err(grpc_status::put_needs_cutover());
     }
     authorize_forwarded(context, request, call).await.map_err(|status| call.as_unexecuted(status))?;
     let _turn = match has_large_ranges(request) {
@@ -52,6 +54,15 @@ pub(super) async fn forward(
         MigrationError::Source(_) => route::source_failed(error),
         _ => call.as_unexecuted(route::source_failed(error)),
     })
+}
+
+/// The source may be etcd, which would skip the fields of such a put.
+fn is_extended(request: &Request) -> bool {
+    match request {
+        Request::Put(put) => put.is_extended(),
+        Request::Txn(txn) => txn.is_extended(),
+        _ => false,
+    }
 }
 
 /// The keys of a lease are those that the source has now.

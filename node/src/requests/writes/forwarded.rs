@@ -208,7 +208,10 @@ mod tests {
     fn large_outcome_does_not_take_its_neighbours_along() {
         let of_size = |bytes: usize| {
             let prev_kv = Some(KeyValue { value: vec![0; bytes].into(), ..KeyValue::default() });
-            Outcome { result: Some(outcome::Result::Put(PutResponse { header: None, prev_kv })), ..Outcome::default() }
+            Outcome {
+                result: Some(outcome::Result::Put(PutResponse { prev_kv, ..Default::default() })),
+                ..Outcome::default()
+            }
         };
         let sizes = [1, OUTCOMES_BYTES_MAX, OUTCOMES_BYTES_MAX - 100, 1 << 20, 1000];
         let sent = without_large(sizes.map(of_size).to_vec());

@@ -3,6 +3,9 @@
 //! A renewal must see those of its own lease that are committed, but no other entries. If it waited for those too, one
 //! deletion that takes seconds in apply would let leases expire.
 //!
+//! The lease of a put with a TTL also ends when its last key is put again, which is not tracked here. A renewal may
+//! miss that, but such a lease protects nothing any more.
+//!
 //! An expiry or a checkpoint names only the ID, which a client may choose again. So it must not follow a new grant of
 //! that ID.
 
@@ -15,6 +18,7 @@ use holdfast_base::types::LeaseId;
 use holdfast_proto::log::ReplicationChange;
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::replication_change::Change;
+use holdfast_store::state::command::leases_of_puts;
 use parking_lot::Mutex;
 
 #[derive(Clone, Debug, Default)]
@@ -82,10 +86,9 @@ pub(super) fn changed_leases(encoded: Bytes) -> Vec<LeaseCommand> {
             change: Some(Change::Demote(_) | Change::Supersede(_) | Change::Promote(_)),
             ..
         }) => vec![LeaseCommand::ChangeRole],
-        Request::Put(_)
-        | Request::ReplicationChange(_)
+        Request::Put(_) | Request::Txn(_) => leases_of_puts(&request).into_iter().map(LeaseCommand::Grant).collect(),
+        Request::ReplicationChange(_)
         | Request::DeleteRange(_)
-        | Request::Txn(_)
         | Request::Compact(_)
         | Request::JumpRevision(_)
         | Request::LeaseCheckpoint(_)

@@ -10,6 +10,7 @@ use holdfast_base::types::Limits;
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::{Batch, Command, Outcome};
 use holdfast_proto::peer::ProposeRequest;
+use holdfast_store::state::command::leases_of_puts;
 use prost::Message;
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -104,8 +105,9 @@ pub struct ProposalReceiver {
 impl CommandBatch {
     pub fn of(commands: Vec<Command>) -> Self {
         let count = commands.len();
-        let is_keys_only = commands.iter().all(|command| {
-            matches!(command.request, Some(Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_)))
+        let is_keys_only = commands.iter().all(|command| match &command.request {
+            Some(request @ (Request::Put(_) | Request::Txn(_))) => leases_of_puts(request).is_empty(),
+            request => matches!(request, Some(Request::DeleteRange(_))),
         });
         let encoded = Bytes::from(Batch { commands, ..Batch::default() }.encode_to_vec());
         Self { encoded, count, is_keys_only, hidden_bytes: 0 }

@@ -101,6 +101,7 @@ probes! {
     // ---- leases ----
     LeaseExtended "leases got their full time from a new leader"
     LeaseExpired "a lease ran out"
+    LeaseOfPutEnded "the lease of a put with a TTL ended with its key"
     LeaseCheckpointReset "a renewal took back the checkpoint of its lease"
     ExpiryOfOldTerm "an expiry of an earlier term was ignored"
     ExpiryRepeated "an expiry of unknown outcome was proposed again"

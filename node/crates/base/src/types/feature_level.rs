@@ -40,6 +40,8 @@ impl FeatureLevel {
     pub const SHORT_RECORDS: Self = Self(6);
     /// A session of idempotency keys is not created again after authentication was switched on or off.
     pub const UNIQUE_SESSIONS: Self = Self(6);
+    /// Adds the fields `add` and `ttl` of a put.
+    pub const EXTENDED_PUTS: Self = Self(6);
     /// Secondaries report their progress to the archive of their primary.
     pub const SECONDARY_REPORTS: Self = Self(6);
     /// Readers of the archive poll for signals, and list it rarely.

@@ -1,8 +1,8 @@
 //! Required access: every key that a request reads or writes.
 //!
-//! Only this file maps requests to keys. All branches of a transaction count, at every depth. Comparisons and returned
-//! previous values are reads. Attaching a lease requires write access to all its keys, as it deletes them when it
-//! expires.
+//! Only this file maps requests to keys. All branches of a transaction count, at every depth. Comparisons, additions
+//! and returned previous values are reads. Attaching a lease requires write access to all its keys, as it deletes them
+//! when it expires.
 
 use bytes::Bytes;
 use holdfast_base::types::{KeyRange, LeaseId};
@@ -115,7 +115,7 @@ fn add_put(put: &PutRequest, needs: &mut Vec<RequiredAccess>) {
     if put.lease != 0 {
         needs.push(RequiredAccess::WriteKeysOf(LeaseId(put.lease)));
     }
-    if put.prev_kv {
+    if put.prev_kv || put.add.is_some() {
         needs.push(RequiredAccess::Read(key));
     }
 }

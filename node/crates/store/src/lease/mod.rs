@@ -21,7 +21,7 @@ mod table;
 
 pub use checkpoints::Checkpoint;
 pub use rows::{
-    StoredLease, attached_keys, attachment, checkpointed_row, full_row, granted, has_key_in, key_weights, lease_row,
-    leases, scan_all_attached, scan_attached, scan_leases, stored_leases,
+    StoredLease, attached_keys, attachment, checkpointed_row, full_row, granted, has_key_in, is_of_put, key_weights,
+    lease_row, leases, scan_all_attached, scan_attached, scan_leases, stored_leases,
 };
 pub use table::{LeaseChange, LeaseTable};

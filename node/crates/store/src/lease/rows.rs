@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_base::types::{LeaseId, deletion_weight};
+use holdfast_proto::v1::author::Cause;
 
 use super::Checkpoint;
+use crate::mvcc::author;
 use crate::storage::{Column, EngineError, Scan, ScanStep, View, try_scan};
 
 const ID_BYTES: usize = 8;
@@ -60,6 +62,13 @@ pub fn attachment(id: LeaseId, key: &[u8]) -> Vec<u8> {
 pub fn granted(view: &dyn View, id: LeaseId) -> Result<Option<i64>, EngineError> {
     let row_key = id_key(id);
     view.get(Column::Lease, &row_key)?.map(|row| Ok(parse_lease(&row_key, &row)?.0.ttl_s)).transpose()
+}
+
+/// Whether the lease exists, and was granted by a put with a TTL.
+pub fn is_of_put(view: &dyn View, id: LeaseId) -> Result<bool, EngineError> {
+    let row_key = id_key(id);
+    let Some(row) = view.get(Column::Lease, &row_key)? else { return Ok(false) };
+    Ok(author::has_cause(parse_lease(&row_key, &row)?.1, Cause::PutWithTtl))
 }
 
 /// All leases with their granted TTLs in seconds.

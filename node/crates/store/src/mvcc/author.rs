@@ -50,6 +50,15 @@ pub fn encode(encoded: &mut Vec<u8>, cause: Cause, unix_ms: u64, user: &str, add
     encoded.extend_from_slice(cut_user(user).as_bytes());
 }
 
+/// The same author with another cause. An unknown author stays unknown.
+pub fn with_cause(encoded: &[u8], cause: Cause) -> Vec<u8> {
+    encoded.split_first().map(|(_, rest)| [&[cause as u8], rest].concat()).unwrap_or_default()
+}
+
+pub fn has_cause(encoded: &[u8], cause: Cause) -> bool {
+    encoded.first() == Some(&(cause as u8))
+}
+
 /// `None` if the author is unknown.
 pub fn decode(encoded: &[u8]) -> Option<Author> {
     let (cause, rest) = encoded.split_first()?;

@@ -388,11 +388,12 @@ impl<'v> ApplyRun<'v> {
         let author = self.has_authors.then_some(&self.author[..]);
         let mut context = CommandContext::new(&mut self.overlay, self.revision_bounds, &self.reads, author);
         let response = write(&mut context)?;
-        if let Some((revision_events, lease_key_changes)) = context.finish() {
-            tenants::count_events(&mut self.overlay, &self.policy, &revision_events.events)?;
-            self.revision_bounds.revision = revision_events.revision;
-            self.effects.events.push(revision_events);
-            self.effects.lease_key_changes.extend(lease_key_changes);
+        if let Some(written) = context.finish()? {
+            tenants::count_events(&mut self.overlay, &self.policy, &written.events.events)?;
+            self.revision_bounds.revision = written.events.revision;
+            self.effects.events.push(written.events);
+            self.effects.lease_changes.extend(written.lease_changes);
+            self.effects.lease_key_changes.extend(written.lease_key_changes);
         }
         Ok(response)
     }

@@ -6,9 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use holdfast_proto::etcdserverpb::request_op::Request as Op;
-use holdfast_proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
+use holdfast_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
 /// Transactions inside one another, the outermost included. Each is two levels of messages, of which protobuf libraries
 /// decode 100. The rest is for what wraps a request or its response: log entries, stored and forwarded outcomes.
@@ -21,9 +19,9 @@ pub enum InvalidRequest {
     EmptyKey,
     #[error("empty operation in transaction")]
     EmptyOperation,
-    #[error("value given with ignore_value")]
+    #[error("more than one of value, ignore_value and add")]
     ValueProvided,
-    #[error("lease given with ignore_lease")]
+    #[error("more than one of lease, ignore_lease and ttl")]
     LeaseProvided,
     #[error("too many operations in transaction")]
     TooManyOperations,
@@ -39,6 +37,8 @@ pub enum InvalidRequest {
     StreamFiltered,
     #[error("TTL too large")]
     TtlTooLarge,
+    #[error("TTL is negative")]
+    NegativeTtl,
 }
 
 pub fn range(request: &RangeRequest) -> Result<(), InvalidRequest> {
@@ -66,22 +66,23 @@ pub fn range_stream(request: &RangeRequest) -> Result<(), InvalidRequest> {
 
 pub fn put(request: &PutRequest) -> Result<(), InvalidRequest> {
     require_key(&request.key)?;
-    if request.ignore_value && !request.value.is_empty() {
+    let has_several = |given: [bool; 3]| given.iter().filter(|is_given| **is_given).count() > 1;
+    if has_several([!request.value.is_empty(), request.ignore_value, request.add.is_some()]) {
         return Err(InvalidRequest::ValueProvided);
     }
-    if request.ignore_lease && request.lease != 0 {
+    if has_several([request.lease != 0, request.ignore_lease, request.ttl != 0]) {
         return Err(InvalidRequest::LeaseProvided);
     }
-    Ok(())
+    if request.ttl < 0 { Err(InvalidRequest::NegativeTtl) } else { Ok(()) }
 }
 
 pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), InvalidRequest> {
     require_key(&request.key)
 }
 
-/// `ttl_s_max` is in seconds.
-pub fn lease_grant(request: &LeaseGrantRequest, ttl_s_max: i64) -> Result<(), InvalidRequest> {
-    if request.ttl > ttl_s_max { Err(InvalidRequest::TtlTooLarge) } else { Ok(()) }
+/// Of a grant or a put.
+pub fn ttl(ttl_s: i64, ttl_s_max: i64) -> Result<(), InvalidRequest> {
+    if ttl_s > ttl_s_max { Err(InvalidRequest::TtlTooLarge) } else { Ok(()) }
 }
 
 /// `ops_max` limits the compares and the operations of each branch. Nested transactions have a lower limit, reduced by

@@ -1,6 +1,7 @@
 //! Reads and writes of one command.
 
 use bytes::Bytes;
+use holdfast_base::env::sometimes;
 use holdfast_base::types::{KeyRange, LeaseId, Revision, deletion_weight, value_checksum};
 use holdfast_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
@@ -9,11 +10,13 @@ use holdfast_proto::log::DeferredRange;
 use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::mvccpb::event::EventType;
 use holdfast_proto::mvccpb::{Event, KeyValue};
+use holdfast_proto::v1::author::Cause;
 
+use super::counter;
 use super::error::CommandError;
-use crate::lease;
+use crate::lease::{self, LeaseChange, StoredLease};
 use crate::mvcc::{
-    self, AsOf, KeyGaps, KeyMeta, NewValue, Overlay, ReadError, RevisionBounds, RevisionEvents, RevisionWriter,
+    self, AsOf, KeyGaps, KeyMeta, NewValue, Overlay, ReadError, RevisionBounds, RevisionEvents, RevisionWriter, author,
 };
 use crate::state::txn::read_budget::ReadBudget;
 use crate::storage::{Column, View};
@@ -26,7 +29,20 @@ pub(crate) struct CommandContext<'s, 'v> {
     writer: RevisionWriter<'s>,
     reads: &'s ReadBudget,
     gaps: KeyGaps,
+    author: Option<&'s [u8]>,
+    /// Those that keys had before a put.
+    replaced_leases: Vec<LeaseId>,
+    lease_changes: Vec<LeaseChange>,
     lease_key_changes: Vec<(LeaseId, i64)>,
+}
+
+/// The revision of a command.
+pub(crate) struct Written {
+    pub events: RevisionEvents,
+    /// The leases of puts with a TTL.
+    pub lease_changes: Vec<LeaseChange>,
+    /// The weight of the keys that leases have gained or lost.
+    pub lease_key_changes: Vec<(LeaseId, i64)>,
 }
 
 impl<'s, 'v> CommandContext<'s, 'v> {
@@ -43,6 +59,9 @@ impl<'s, 'v> CommandContext<'s, 'v> {
             writer,
             reads,
             gaps: KeyGaps::default(),
+            author,
+            replaced_leases: Vec::new(),
+            lease_changes: Vec::new(),
             lease_key_changes: Vec::new(),
         }
     }
@@ -57,16 +76,27 @@ impl<'s, 'v> CommandContext<'s, 'v> {
         Some(ResponseHeader { revision: self.writer.revision().0, ..Default::default() })
     }
 
-    /// The revision, if anything was written, and the keys that leases have gained or lost with it.
-    pub fn finish(self) -> Option<(RevisionEvents, Vec<(LeaseId, i64)>)> {
-        Some((self.writer.finish()?, self.lease_key_changes))
+    /// Ends the leases of puts whose last key was put again. That of a deleted key stays, so that a restore can bring
+    /// the key back with its TTL. `None` if nothing was written.
+    pub fn finish(mut self) -> Result<Option<Written>, CommandError> {
+        for &id in &self.replaced_leases {
+            if lease::is_of_put(self.overlay, id)? && !lease::has_key_in(self.overlay, id, &[], None)? {
+                self.overlay.delete(Column::Lease, lease::lease_row(id, 0).0);
+                self.lease_changes.push(LeaseChange::Revoked { id });
+                sometimes!(LeaseOfPutEnded);
+            }
+        }
+        let Self { writer, lease_changes, lease_key_changes, .. } = self;
+        Ok(writer.finish().map(|events| Written { events, lease_changes, lease_key_changes }))
     }
 
     /// `checksum` is that of the request's value.
     pub fn put(&mut self, request: &PutRequest, checksum: u32) -> Result<PutResponse, CommandError> {
         let requested_lease = lease_id(request.lease);
-        if let Some(id) = requested_lease {
-            self.check_lease(id)?;
+        match requested_lease {
+            Some(id) if request.ttl > 0 => self.grant_for_put(id, request.ttl)?,
+            Some(id) => self.check_lease(id)?,
+            None => {}
         }
         let previous = mvcc::key_meta(self.overlay, &request.key)?;
         if previous.is_none() && (request.ignore_value || request.ignore_lease) {
@@ -74,18 +104,35 @@ impl<'s, 'v> CommandContext<'s, 'v> {
         }
         let replaced = previous.filter(|_| request.prev_kv).map(|meta| (request.key.clone(), meta));
         let prev_kv = self.previous_values(replaced.as_slice())?.pop();
-        let kept = previous.filter(|_| request.ignore_value);
-        let kept = kept.map(|meta| mvcc::read_value(self.overlay, &request.key, &meta)).transpose()?;
-        let kept = kept.as_ref();
-        let new = NewValue {
-            value: kept.map_or(&request.value, |old| &old.value),
-            checksum: kept.map_or(checksum, |old| old.checksum),
-            lease: if request.ignore_lease { previous.and_then(|head| head.lease) } else { requested_lease },
+        let old = previous.filter(|_| request.ignore_value || request.add.is_some());
+        let old = old.map(|meta| mvcc::read_value(self.overlay, &request.key, &meta)).transpose()?;
+        let sum = request.add.map(|amount| counter::add(old.as_ref().map(|old| &old.value[..]), amount)).transpose()?;
+        let sum_text = sum.map(|sum| sum.to_string());
+        let (value, checksum) = match (&sum_text, &old) {
+            (Some(text), _) => (text.as_bytes(), value_checksum(&request.key, text.as_bytes())),
+            (None, Some(old)) => (&old.value[..], old.checksum),
+            (None, None) => (&request.value[..], checksum),
         };
-        self.writer.put(self.overlay, &request.key, new, previous.as_ref());
+        let previous_lease = previous.and_then(|head| head.lease);
+        let keeps_lease = request.ignore_lease || (sum.is_some() && requested_lease.is_none());
+        let lease = if keeps_lease { previous_lease } else { requested_lease };
+        self.writer.put(self.overlay, &request.key, NewValue { value, checksum, lease }, previous.as_ref());
         self.gaps.record_put(&request.key);
-        self.move_to_lease(&request.key, previous.and_then(|head| head.lease), new.lease);
-        Ok(PutResponse { header: self.header(), prev_kv })
+        self.move_to_lease(&request.key, previous_lease, lease);
+        self.replaced_leases.extend(previous_lease.filter(|_| previous_lease != lease));
+        let lease = if request.ttl > 0 { request.lease } else { 0 };
+        Ok(PutResponse { header: self.header(), prev_kv, sum, lease, ttl: request.ttl })
+    }
+
+    fn grant_for_put(&mut self, id: LeaseId, ttl_s: i64) -> Result<(), CommandError> {
+        if lease::granted(self.overlay, id)?.is_some() {
+            return Err(CommandError::rejected(Reason::LeaseExists, format!("lease exists: {id}")));
+        }
+        let owner = author::with_cause(self.author.unwrap_or_default(), Cause::PutWithTtl);
+        let (row_key, row) = lease::full_row(StoredLease { id, ttl_s, remaining: None }, &owner);
+        self.overlay.put(Column::Lease, row_key, row);
+        self.lease_changes.push(LeaseChange::Granted { id, ttl_s });
+        Ok(())
     }
 
     pub fn delete_range(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, CommandError> {
@@ -139,7 +186,7 @@ impl<'s, 'v> CommandContext<'s, 'v> {
         if (request.ignore_value || request.ignore_lease) && mvcc::key_meta(self.overlay, &request.key)?.is_none() {
             return Err(previous_value_missing());
         }
-        lease_id(request.lease).map_or(Ok(()), |id| self.check_lease(id))
+        lease_id(request.lease).filter(|_| request.ttl == 0).map_or(Ok(()), |id| self.check_lease(id))
     }
 
     /// For ranges in transactions. As in etcd, negative revisions are compared with the compacted one, -1 before the

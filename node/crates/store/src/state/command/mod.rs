@@ -4,6 +4,7 @@
 //! every read.
 
 pub(super) mod context;
+mod counter;
 pub(super) mod error;
 mod leases;
 
@@ -50,9 +51,25 @@ pub fn jump_revision(revision: Revision) -> Command {
 /// Raises the TTL to the minimum. Not done in apply, because the minimum depends on the member's election timeout. The
 /// ID must be set.
 pub fn lease_grant(mut request: LeaseGrantRequest, ttl_min: Duration) -> Command {
-    let ttl_s_min = i64::try_from(ttl_min.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
-    request.ttl = request.ttl.max(ttl_s_min);
+    request.ttl = raised_ttl(request.ttl, ttl_min);
     of(Request::LeaseGrant(request))
+}
+
+/// Gives a put with a TTL the ID of its lease, and raises the TTL like [`lease_grant`].
+pub fn assign_lease(put: &mut PutRequest, id: LeaseId, ttl_min: Duration) {
+    put.lease = id.0;
+    put.ttl = raised_ttl(put.ttl, ttl_min);
+}
+
+fn raised_ttl(ttl_s: i64, ttl_min: Duration) -> i64 {
+    ttl_s.max(i64::try_from(ttl_min.as_millis().div_ceil(1000)).unwrap_or(i64::MAX))
+}
+
+/// The leases that the puts of any branch would grant.
+pub fn leases_of_puts(request: &Request) -> Vec<LeaseId> {
+    let mut ids = Vec::new();
+    for_each_put(request, &mut |put| ids.extend((put.ttl > 0).then_some(LeaseId(put.lease))));
+    ids
 }
 
 pub fn lease_revoke(request: LeaseRevokeRequest) -> Command {

@@ -175,7 +175,7 @@ fn no_longer_known(why: &str) -> CommandError {
 /// What does not depend on whether a member has read previous values and ranges.
 fn without_reads(answer: &Answer) -> Answer {
     match answer {
-        Answer::Put(put) => Answer::Put(PutResponse { header: put.header, prev_kv: None }),
+        Answer::Put(put) => Answer::Put(PutResponse { prev_kv: None, ..put.clone() }),
         Answer::DeleteRange(deleted) => Answer::DeleteRange(delete_without_reads(deleted)),
         Answer::Txn(txn) => Answer::Txn(txn_without_reads(txn)),
         other => other.clone(),
@@ -189,7 +189,7 @@ fn delete_without_reads(response: &DeleteRangeResponse) -> DeleteRangeResponse {
 fn txn_without_reads(txn: &TxnResponse) -> TxnResponse {
     let strip = |response: &Response| match response {
         Response::ResponseRange(_) => Response::ResponseRange(RangeResponse::default()),
-        Response::ResponsePut(put) => Response::ResponsePut(PutResponse { header: put.header, prev_kv: None }),
+        Response::ResponsePut(put) => Response::ResponsePut(PutResponse { prev_kv: None, ..put.clone() }),
         Response::ResponseDeleteRange(deleted) => Response::ResponseDeleteRange(delete_without_reads(deleted)),
         Response::ResponseTxn(txn) => Response::ResponseTxn(txn_without_reads(txn)),
     };

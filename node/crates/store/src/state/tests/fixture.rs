@@ -102,7 +102,7 @@ impl StateFixture {
             "grant" => {
                 let request =
                     LeaseGrantRequest { id: words.plain_number(1).unwrap(), ttl: words.number("ttl").unwrap() };
-                validate::lease_grant(&request, Limits::default().lease_ttl_s_max)?;
+                validate::ttl(request.ttl, Limits::default().lease_ttl_s_max)?;
                 command::lease_grant(request, self.ttl_min)
             }
             "revoke" => command::lease_revoke(LeaseRevokeRequest { id: words.plain_number(1).unwrap() }),

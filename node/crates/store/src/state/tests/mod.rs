@@ -11,6 +11,7 @@
 
 mod against_model;
 mod duplicates;
+mod extended_puts;
 mod fixture;
 mod grouping;
 mod idempotency;

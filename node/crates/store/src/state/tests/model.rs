@@ -156,7 +156,7 @@ impl Model {
             kv.lease = old.as_ref().unwrap().lease;
         }
         self.record(base, kv);
-        Ok(PutResponse { header: self.header(), prev_kv: old.filter(|_| request.prev_kv) })
+        Ok(PutResponse { header: self.header(), prev_kv: old.filter(|_| request.prev_kv), ..PutResponse::default() })
     }
 
     fn delete(&mut self, request: &DeleteRangeRequest, base: i64) -> DeleteRangeResponse {

@@ -138,6 +138,7 @@ pub fn put_of(words: &Words<'_>) -> PutRequest {
         prev_kv: words.has("prev"),
         ignore_value: words.has("ignore_value"),
         ignore_lease: words.has("ignore_lease"),
+        ..PutRequest::default()
     }
 }
 

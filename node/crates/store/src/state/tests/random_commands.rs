@@ -45,7 +45,15 @@ pub trait RandomRequests {
         let (ignore_value, ignore_lease) = (self.rng().one_in(6), self.rng().one_in(6));
         let value = if ignore_value { Bytes::new() } else { Bytes::from(format!("v{}", self.rng().below(4))) };
         let lease = if ignore_lease { 0 } else { self.lease() };
-        PutRequest { key: self.key(), value, lease, prev_kv: self.rng().one_in(2), ignore_value, ignore_lease }
+        PutRequest {
+            key: self.key(),
+            value,
+            lease,
+            prev_kv: self.rng().one_in(2),
+            ignore_value,
+            ignore_lease,
+            ..PutRequest::default()
+        }
     }
 
     fn delete(&mut self) -> DeleteRangeRequest {
