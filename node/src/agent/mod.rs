@@ -126,7 +126,8 @@ fn client_handler(
 ) -> net::Handler {
     let relay = relay.clone();
     let grpc = loops::reject_marked_calls(net::Handler::new(move |request| relay.handle(request)));
-    let json = gateway::routes(&grpc, &settings.limits, &metrics.gateway);
+    let pages = gateway::PageRules::new(&settings.access, &settings.advertise_client_urls);
+    let json = gateway::routes(&grpc, &settings.limits, pages, &metrics.gateway);
     api::with_http(grpc, gateway::with_access_rules(probes.merge(json), settings.access.clone()))
 }
 

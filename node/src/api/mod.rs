@@ -286,10 +286,14 @@ pub fn with_http(grpc: net::Handler, http: axum::Router) -> net::Handler {
     })
 }
 
-/// Clients append a path to an endpoint that ends in a slash, and etcd accepts that. `None` if nothing changes.
+/// Clients append a path to an endpoint that ends in a slash, and etcd accepts that. The slashes after `/kv/` belong to
+/// a key. `None` if nothing changes.
 fn with_single_slashes(uri: &http::Uri) -> Option<http::Uri> {
     let mut path: Vec<u8> = uri.path().contains("//").then(|| uri.path().into())?;
-    path.dedup_by(|one, other| *one == b'/' && *other == b'/');
+    match uri.path().trim_start_matches('/') {
+        of_key if of_key.starts_with("kv/") => path = format!("/{of_key}").into_bytes(),
+        _ => path.dedup_by(|one, other| *one == b'/' && *other == b'/'),
+    }
     path.extend(uri.query().into_iter().flat_map(|query| format!("?{query}").into_bytes()));
     let mut parts = uri.clone().into_parts();
     parts.path_and_query = Some(path.try_into().ok()?);

@@ -23,6 +23,9 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use crate::net;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
+/// What an allowed origin may send to `/kv`.
+const HEADERS_FOR_KEYS: &str =
+    "accept, content-type, authorization, if-match, if-none-match, idempotency-key, last-event-id";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum AllowList {
@@ -88,11 +91,20 @@ impl PageRules {
                 (StatusCode::FORBIDDEN, "origin not allowed; add it to --cors of this server\n").into_response(),
             );
         }
+        self.unknown_host(request).map(|host| self.reject_host(&host))
+    }
+
+    /// The name that the request was sent to, if a page may have rebound it to this server.
+    pub(super) fn unknown_host<B>(&self, request: &Request<B>) -> Option<String> {
         // With TLS the browser has checked the name against the certificate.
         let has_tls = request.uri().scheme() == Some(&http::uri::Scheme::HTTPS);
         let host = host(request);
         let is_own = has_tls || cannot_be_rebound(&host) || self.own_hosts.contains(&host);
-        (!is_own && !access.hosts.lists(&host)).then(|| self.rules.reject_host(&host))
+        (!is_own && !self.rules.access.hosts.lists(&host)).then_some(host)
+    }
+
+    pub(super) fn reject_host(&self, host: &str) -> Response {
+        self.rules.reject_host(host)
     }
 }
 
@@ -141,6 +153,7 @@ async fn check(State(rules): State<Arc<AccessRules>>, request: Request, next: Ne
         return rules.reject_host(&host);
     }
     let origin = allowed_origin(&access.origins, request.headers());
+    let is_for_keys = super::has_key_in(request.uri().path());
     // CORS preflight.
     let mut response =
         if request.method() == Method::OPTIONS { StatusCode::OK.into_response() } else { next.run(request).await };
@@ -149,8 +162,9 @@ async fn check(State(rules): State<Arc<AccessRules>>, request: Request, next: Ne
         let methods = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
         headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-        let allowed = HeaderValue::from_static("accept, content-type, authorization");
-        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, allowed);
+        let allowed = if is_for_keys { HEADERS_FOR_KEYS } else { "accept, content-type, authorization" };
+        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static(allowed));
+        headers.extend(is_for_keys.then(|| (header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("etag"))));
     }
     response
 }

@@ -41,7 +41,7 @@ const BEARER: &[u8] = b"bearer ";
 pub struct StreamLimit(Option<Arc<Semaphore>>);
 
 /// Released at the end of the response, or if the client disconnects.
-type StreamPermit = Option<OwnedSemaphorePermit>;
+pub type StreamPermit = Option<OwnedSemaphorePermit>;
 
 impl StreamLimit {
     pub fn new(streams_max: Option<u32>) -> Self {
@@ -49,7 +49,7 @@ impl StreamLimit {
         Self(streams_max.map(|max| Arc::new(Semaphore::new(stream_limit(max)))))
     }
 
-    async fn acquire(self) -> Result<StreamPermit, HttpError> {
+    pub async fn acquire(self) -> Result<StreamPermit, HttpError> {
         match self.0 {
             None => Ok(None),
             Some(stream_limit) => match stream_limit.acquire_owned().await {
@@ -138,15 +138,15 @@ async fn call_grpc(
 /// The client's timeout less 10 %, to end before the gRPC layer's. That would respond in gRPC's format, which looks
 /// empty to a JSON client.
 #[derive(Clone, Copy)]
-struct ClientTimeout(Option<Deadline>);
+pub struct ClientTimeout(Option<Deadline>);
 
 impl ClientTimeout {
-    fn of(metadata: &MetadataMap) -> Self {
+    pub fn of(metadata: &MetadataMap) -> Self {
         let timeout = timeout_of(metadata.as_ref());
         Self(timeout.map(|timeout| Deadline::after(timeout.min(TIMEOUT_MAX) * 9 / 10)))
     }
 
-    async fn run<T, E: Into<HttpError>>(self, work: impl Future<Output = Result<T, E>>) -> Result<T, HttpError> {
+    pub async fn run<T, E: Into<HttpError>>(self, work: impl Future<Output = Result<T, E>>) -> Result<T, HttpError> {
         let Some(deadline) = self.0 else { return work.await.map_err(E::into) };
         match rt::timeout(deadline.remaining(), work).await {
             Ok(done) => done.map_err(E::into),
@@ -245,7 +245,7 @@ async fn json_body(
     body.ok_or_else(|| Status::from(RequestError::OutcomeUnknown).into())
 }
 
-fn metadata(headers: &HeaderMap) -> Result<MetadataMap, HttpError> {
+pub fn metadata(headers: &HeaderMap) -> Result<MetadataMap, HttpError> {
     let mut metadata = MetadataMap::new();
     for (name, value) in headers {
         let Ok(value) = AsciiMetadataValue::try_from(value.as_bytes()) else { continue };

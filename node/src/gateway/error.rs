@@ -15,6 +15,7 @@ use super::json::JsonError;
 pub struct HttpError {
     pub code: Code,
     pub message: String,
+    status: StatusCode,
     detail: Option<String>,
     retry_after_s: Option<u64>,
     /// The URLs of the primary, if this cluster is not it.
@@ -23,11 +24,23 @@ pub struct HttpError {
 
 impl HttpError {
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), detail: None, retry_after_s: None, primary: None }
+        Self {
+            code,
+            message: message.into(),
+            status: http_status(code),
+            detail: None,
+            retry_after_s: None,
+            primary: None,
+        }
     }
 
     pub fn http_status(&self) -> StatusCode {
-        http_status(self.code)
+        self.status
+    }
+
+    /// In place of the status of the gRPC code.
+    pub fn with_status(self, status: StatusCode) -> Self {
+        Self { status, ..self }
     }
 
     pub fn http_headers(&self) -> HeaderMap {

@@ -16,11 +16,14 @@
 //! - No code for individual methods: a path in the table makes a method of `api/` available.
 //! - Behaves like gRPC. `docs/reference/compatibility.md` lists differences from etcd.
 //! - Streams are pulled by the client, and dropped if it disconnects.
+//!
+//! `keys` serves `/kv` in the same way, with values as they are.
 
 mod access;
 mod call;
 mod error;
 pub mod json;
+mod keys;
 mod methods;
 mod request_body;
 
@@ -70,10 +73,11 @@ struct Gateway {
     methods: Arc<Methods>,
     body_limits: BodyLimits,
     stream_limit: StreamLimit,
+    pages: PageRules,
     metrics: GatewayMetrics,
 }
 
-pub fn routes(grpc: &net::Handler, limits: &Limits, metrics: &GatewayMetrics) -> Router {
+pub fn routes(grpc: &net::Handler, limits: &Limits, pages: PageRules, metrics: &GatewayMetrics) -> Router {
     let pool = DescriptorPool::decode(CLIENT_DESCRIPTORS).expect("the contract was compiled into this program");
     let gateway = Gateway {
         grpc: grpc.clone(),
@@ -83,15 +87,21 @@ pub fn routes(grpc: &net::Handler, limits: &Limits, metrics: &GatewayMetrics) ->
             values_max: limits.request_parts_max(),
         },
         stream_limit: StreamLimit::new(limits.streams_max),
+        pages,
         metrics: metrics.clone(),
     };
     let paths = Router::new().route("/v3/{*method}", any(answer)).route("/v3beta/{*method}", any(answer));
-    paths.route("/v3/", any(answer)).with_state(gateway)
+    let keys = Router::new().route("/kv/{*key}", any(keys::answer)).route(keys::PREFIX, any(keys::answer));
+    paths.route("/v3/", any(answer)).merge(keys).with_state(gateway)
 }
 
-/// Whether the path belongs to the JSON API.
+fn has_key_in(path: &str) -> bool {
+    path.starts_with(keys::PREFIX)
+}
+
+/// Whether the path belongs to the JSON API or to `/kv`.
 pub fn is_for(path: &str) -> bool {
-    path.trim_start_matches('/').split_once('/').is_some_and(|(first, _)| matches!(first, "v3" | "v3beta"))
+    path.trim_start_matches('/').split_once('/').is_some_and(|(first, _)| matches!(first, "v3" | "v3beta" | "kv"))
 }
 
 /// Rejects a request to the JSON API without reading it.

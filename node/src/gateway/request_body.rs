@@ -53,21 +53,25 @@ impl BodyLimits {
 
 /// Returns the encoded message.
 pub async fn read_message(body: Body, kind: &MessageDescriptor, limits: BodyLimits) -> Result<Bytes, HttpError> {
-    let frames = Limited::new(body, limits.text_bytes_max()).into_data_stream();
-    // Copied, because each frame would keep a whole buffer of the connection.
-    let whole = frames.try_collect::<BytesMut>();
-    let text = match rt::timeout(BODY_TIMEOUT, whole).await {
-        Ok(Ok(collected)) => collected.freeze(),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => return Err(limits.too_long()),
-        Ok(Err(error)) => return Err(truncated_body(&error)),
-        Err(_elapsed) => {
-            let text = format!("holdfast: request not complete within {} s", BODY_TIMEOUT.as_secs());
-            return Err(HttpError::new(Code::DeadlineExceeded, text));
-        }
-    };
+    let text = read_whole(body, limits.text_bytes_max()).await?.ok_or_else(|| limits.too_long())?;
     let kind = kind.clone();
     convert(text.len(), move || Ok(limits.check(json::read(&text, &kind, limits.values_max)?)?.encode_to_vec().into()))
         .await
+}
+
+/// `None` if the body is longer than `bytes_max`.
+pub async fn read_whole(body: Body, bytes_max: usize) -> Result<Option<Bytes>, HttpError> {
+    // Copied, because each frame would keep a whole buffer of the connection.
+    let whole = Limited::new(body, bytes_max).into_data_stream().try_collect::<BytesMut>();
+    match rt::timeout(BODY_TIMEOUT, whole).await {
+        Ok(Ok(collected)) => Ok(Some(collected.freeze())),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Ok(None),
+        Ok(Err(error)) => Err(truncated_body(&error)),
+        Err(_elapsed) => {
+            let text = format!("holdfast: request not complete within {} s", BODY_TIMEOUT.as_secs());
+            Err(HttpError::new(Code::DeadlineExceeded, text))
+        }
+    }
 }
 
 fn truncated_body(error: &dyn std::fmt::Display) -> HttpError {

@@ -275,7 +275,8 @@ async fn open_ports(
     let api::ApiOptions { components, metrics, .. } = options;
     let (services, replica) = (api::client_services(options), components.member.replica());
     let admin = admin::routes(options);
-    let json = gateway::routes(&services.grpc, components.member.limits(), &metrics.gateway);
+    let pages = gateway::PageRules::new(&settings.access, &settings.advertise_client_urls);
+    let json = gateway::routes(&services.grpc, components.member.limits(), pages, &metrics.gateway);
     let http =
         gateway::with_access_rules(admin.clone().merge(json).merge(admin::console_routes()), settings.access.clone());
     // The peer port first: elections need it.
