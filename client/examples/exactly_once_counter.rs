@@ -1,5 +1,4 @@
-//! Counts events exactly once, although some are delivered twice. The counter is the version of a key: every put
-//! adds one.
+//! Counts events exactly once, although some are delivered twice.
 //!
 //! ```text
 //! cargo run -p holdfast-client --example exactly_once_counter -- 127.0.0.1:2379
@@ -20,18 +19,17 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::connect(endpoints.split(','), Options::default())?;
 
     // The client gives each write a key of its own, so that its retries after a lost response count once.
-    client.put(COUNTER, "").await?;
+    client.add(COUNTER, 1).await?;
 
     let mut numbers = BTreeMap::new();
     // A key from the application also covers repetitions by the application, even by another process.
     for event in ["order-17", "order-18", "order-17", "order-19", "order-18"] {
-        let response = client.with_idempotency_key(event, KEY_TTL).put(COUNTER, "").prev_kv().await?;
-        // A repetition gets the response of the first execution.
-        let number = response.prev_kv.map_or(0, |kv| kv.version) + 1;
+        // A repetition gets the sum of the first execution.
+        let number = client.with_idempotency_key(event, KEY_TTL).add(COUNTER, 1).await?;
         println!("{event} is number {number}");
         assert_eq!(*numbers.entry(event).or_insert(number), number, "{event} was counted twice");
     }
 
-    println!("counted {}", client.get(COUNTER).await?.kvs.first().map_or(0, |kv| kv.version));
+    println!("counted {}", client.get(COUNTER).json::<i64>().await?.unwrap_or(0));
     Ok(())
 }

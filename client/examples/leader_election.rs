@@ -4,10 +4,12 @@
 //! cargo run -p holdfast-client --example leader_election -- 127.0.0.1:2379
 //! ```
 
-use holdfast_client::{Client, Error, Options};
+use std::time::Duration;
+
+use holdfast_client::{Client, Error, Leadership, Options};
 
 const ELECTION: &str = "elections/scheduler";
-const TTL_S: i64 = 10;
+const TTL: Duration = Duration::from_secs(10);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -21,16 +23,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 async fn run_candidate(client: &Client, name: &str) -> Result<(), Error> {
-    // Waits until all earlier candidates have resigned or died.
-    let leadership = client.campaign(ELECTION, name, TTL_S).await?;
-    println!("{name} leads with token {}", leadership.token());
-
-    // `lost` ends the work before another candidate can lead. The guard rejects a write that is delayed on its way.
-    let work = leadership.guarded().put("schedule", format!("made by {name}"));
-    tokio::select! {
-        biased;
-        reason = leadership.lost() => return Err(reason),
-        written = work => written?,
+    // Waits until all earlier candidates have resigned or died. The work is canceled before another one can lead.
+    let work = async |leadership: &Leadership| {
+        println!("{name} leads with token {}", leadership.token());
+        // The guard rejects a write that is delayed on its way.
+        leadership.guarded().put("schedule", format!("made by {name}")).await.map(drop)
     };
-    leadership.resign().await
+    client.as_leader(ELECTION, name, TTL, work).await
 }

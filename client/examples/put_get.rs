@@ -15,12 +15,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     client.put("greetings/fr", "bonjour").await?;
 
     // Reads are linearizable: they see every write that was acknowledged before.
-    match client.get("greetings/en").await?.kvs.first() {
-        Some(kv) => println!("in English: {}", kv.value.escape_ascii()),
+    match client.get("greetings/en").entry().await? {
+        Some(entry) => println!("in English: {}", entry.text()?),
         None => println!("no English greeting"),
     }
-    for kv in client.get("greetings/").prefix().await?.kvs {
-        println!("{} = {}, since revision {}", kv.key.escape_ascii(), kv.value.escape_ascii(), kv.mod_revision);
+    for entry in client.get("greetings/").prefix().entries().await? {
+        println!("{} = {}, since revision {}", entry.key_text(), entry.text()?, entry.revision);
     }
 
     let deleted = client.delete("greetings/").prefix().await?.deleted;

@@ -1,14 +1,10 @@
-//! Keeps a local copy of a prefix: reads it once, then applies every later change.
+//! Keeps a local copy of a prefix, which follows the cluster in the background.
 //!
 //! ```text
 //! cargo run -p holdfast-client --example watch_prefix -- 127.0.0.1:2379
 //! ```
 
-use std::collections::BTreeMap;
-
-use futures::StreamExt;
-use holdfast_client::proto::mvccpb::event::EventType;
-use holdfast_client::{Client, Options, Update};
+use holdfast_client::{Client, Delete, Options, Put};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -16,32 +12,16 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::connect(endpoints.split(','), Options::default())?;
     client.put("config/color", "red").await?;
 
-    let state = client.get("config/").prefix().await?;
-    let revision = state.header.unwrap_or_default().revision;
-    let mut copy: BTreeMap<_, _> = state.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect();
+    let mut config = client.live_copy("config/").await?;
+    // The first call returns at once, and each later one after a change.
+    let state = config.changed().await?;
+    println!("{} keys at revision {}", state.entries().len(), state.revision());
 
-    // Changes by another program. The watch starts at the revision after the read, so it misses none.
-    client.put("config/size", "large").await?;
-    let last_revision = client.delete("config/color").await?.header.unwrap_or_default().revision;
-
-    let mut watch = client.watch("config/").prefix().start_revision(revision + 1).await?;
-    let mut applied_revision = revision;
-    // A service would go on for ever, and after `Error::Compacted` begin again with the read.
-    while applied_revision < last_revision {
-        let Update::Events { events, .. } = watch.next().await.ok_or("watch ended")?? else { continue };
-        for event in events {
-            let event_type = event.r#type();
-            let kv = event.kv.unwrap_or_default();
-            println!("{event_type:?} {}", kv.key.escape_ascii());
-            applied_revision = kv.mod_revision;
-            match event_type {
-                EventType::Put => copy.insert(kv.key, kv.value),
-                EventType::Delete => copy.remove(&kv.key),
-            };
-        }
+    // A change by another program. The copy never shows one half of it.
+    client.txn().then(Put::new("config/size", "large")).then(Delete::new("config/color")).await?;
+    for entry in config.changed().await?.entries() {
+        println!("local copy: {} = {}", entry.key_text(), entry.text()?);
     }
-    println!("local copy: {copy:?}");
-    let stored = client.get("config/").prefix().await?.kvs;
-    assert!(stored.into_iter().map(|kv| (kv.key, kv.value)).eq(copy), "the copy differs from the cluster");
+    println!("at most {:?} behind the cluster", config.staleness());
     Ok(())
 }

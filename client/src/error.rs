@@ -104,6 +104,22 @@ pub enum Error {
         key: String,
     },
 
+    /// A value was read, but is not of the requested type.
+    #[error("invalid value: {key}: {reason}")]
+    InvalidValue {
+        /// The key that has it.
+        key: String,
+        /// What is wrong with it.
+        reason: String,
+    },
+
+    /// Other clients have written the key during each attempt of an [update](crate::Client::update).
+    #[error("key changes too often: {key}; nothing was written, so repeat the update or give it a longer timeout")]
+    Contended {
+        /// The key of the update.
+        key: String,
+    },
+
     /// Invalid arguments; nothing was sent.
     #[error("{0}")]
     InvalidArgument(String),
@@ -166,6 +182,8 @@ impl Error {
             Self::ResponseLost { .. }
             | Self::LeaseNotRenewed { .. }
             | Self::WatchCanceled { .. }
+            | Self::InvalidValue { .. }
+            | Self::Contended { .. }
             | Self::InvalidArgument(_)
             | Self::Snapshot(_)
             | Self::Write(_) => None,

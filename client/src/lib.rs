@@ -7,11 +7,31 @@
 //! let client = Client::connect(["10.0.1.1:2379", "10.0.2.1:2379", "10.0.3.1:2379"], Options::default())?;
 //!
 //! client.put("greeting", "hello").await?;
-//! let answer = client.get("greeting").await?;
-//! assert_eq!(answer.kvs[0].value, "hello");
+//! if let Some(entry) = client.get("greeting").entry().await? {
+//!     println!("{}, since revision {}", entry.text()?, entry.revision);
+//! }
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Values
+//!
+//! ```no_run
+//! # use holdfast_client::{Client, Error, json};
+//! # async fn example(client: Client) -> Result<(), Error> {
+//! client.put("tags", json(&["red", "large"])?).await?; // any type of serde
+//! let tags: Option<Vec<String>> = client.get("tags").json().await?;
+//! let jobs = client.get("jobs/").prefix().entries().await?;
+//!
+//! // Repeated if another client writes the key in between.
+//! client.update_json("limit", |limit: Option<u32>| limit.unwrap_or(1) * 2).await?;
+//! // Never in conflict: the server adds.
+//! let visits = client.add("visits", 1).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Awaiting a [`Get`] itself returns the protocol's whole response, with its header and its count.
 //!
 //! # Was the write executed?
 //!
@@ -46,7 +66,7 @@
 //! An automatic key lasts for one call. With [`Client::with_idempotency_key`], a write can also be repeated after its
 //! deadline, or by another process.
 //!
-//! To act on one particular failure, match on [`Error::reason`], not on the text.
+//! To act on one particular failure, match on [`Error::kind`] or [`Error::reason`], not on the text.
 //!
 //! # Deadlines, priorities and retries
 //!
@@ -102,9 +122,22 @@
 //!
 //! # Watching
 //!
-//! A [`Watch`] is a stream that survives the loss of its server: it resumes on another endpoint at the first revision
-//! not yet delivered. Every change is delivered exactly once, in order. To follow a range from a known state, read it
-//! and watch from the next revision:
+//! A [`LiveCopy`] keeps the keys of a prefix in memory:
+//!
+//! ```no_run
+//! # use holdfast_client::{Client, Error};
+//! # async fn example(client: Client) -> Result<(), Error> {
+//! let mut config = client.live_copy("config/").await?;
+//! loop {
+//!     let state = config.changed().await?; // the first call returns at once
+//!     println!("{:?} workers", state.json::<u32>("config/workers")?);
+//! }
+//! # }
+//! ```
+//!
+//! For each single change, use a [`Watch`]. It is a stream that survives the loss of its server: it resumes on another
+//! endpoint at the first revision not yet delivered. Every change is delivered exactly once, in order. To follow a
+//! range from a known state, read it and watch from the next revision:
 //!
 //! ```no_run
 //! # use futures::StreamExt;
@@ -131,52 +164,40 @@
 //! # Leases
 //!
 //! ```no_run
-//! # use holdfast_client::{Client, Error};
-//! # async fn example(client: Client) -> Result<(), Error> {
-//! let lease = client.lease_grant(10).await?;
-//! client.put("workers/7", "up").lease(lease.id).await?;
-//!
-//! let keeper = client.lease_keep_alive(lease.id).await?; // renews until it is dropped
-//! let why = keeper.lost().await; // returns when the lease is gone, or just before it can expire
-//! println!("no longer registered: {why}");
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! A key that only has to expire needs no lease of the caller's. See [`Put::ttl`].
-//!
-//! ```no_run
 //! # use std::time::Duration;
 //! # async fn example(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
 //! client.put("codes/ann", "4711").ttl(Duration::from_secs(30)).await?;
+//!
+//! // Exists while this process lives, and returns after an outage that outlasts its TTL.
+//! let registration = client.register("workers/7", "up", Duration::from_secs(10)).await?;
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! For several keys that end together, use a [`Session`], or [`Client::lease_grant`] and [`Client::lease_keep_alive`].
 //!
 //! # Locks and elections
 //!
 //! ```no_run
-//! # use holdfast_client::{Client, Code, Error};
+//! # use std::time::Duration;
+//! # use holdfast_client::{Client, Error};
 //! # async fn send_report() {}
 //! # async fn example(client: Client) -> Result<(), Error> {
-//! let lock = client.lock("jobs", 10).await?; // kept alive; its lease ends 10 s after the last renewal
-//! tokio::select! {
-//!     biased;
-//!     why = lock.lost() => return Err(why), // also if this process is cut off: before the next holder starts
-//!     () = send_report() => {}
-//! }
-//! // Rejected if this process was paused so long that another client holds the lock by now.
-//! match lock.guarded().put("config", "new").await {
-//!     Ok(_) => lock.unlock().await?,
-//!     Err(Error::Rejected { code: Code::FailedPrecondition, message }) => println!("too late: {message}"),
-//!     Err(error) => return Err(error),
-//! }
+//! // Canceled if the lock may be lost, also if this process is cut off: before the next holder starts.
+//! client
+//!     .under_lock("report", Duration::from_secs(10), async |lock| {
+//!         send_report().await;
+//!         // Rejected if this process was paused so long that another client holds the lock by now.
+//!         lock.guarded().put("report-status", "sent").await
+//!     })
+//!     .await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! [`Lock::token`] is the fencing token, for other resources that the lock protects. [`Client::campaign`],
-//! [`Client::leader`] and [`Client::observe`] do the same for elections.
+//! [`Client::lock`] and [`Client::try_lock`] return the [`Lock`] itself.
+//! [`Lock::token`] is the fencing token, for other resources that the lock protects. [`Client::as_leader`],
+//! [`Client::campaign`], [`Client::leader`] and [`Client::observe`] do the same for elections.
 //!
 //! # TLS
 //!
@@ -249,6 +270,7 @@ mod client_core;
 mod connection;
 mod coordination;
 mod error;
+mod error_kind;
 mod keys;
 mod options;
 pub mod outbox;
@@ -259,6 +281,7 @@ mod stats;
 mod telemetry;
 #[cfg(test)]
 mod tests;
+mod types;
 
 #[doc(hidden)]
 pub use admin::advice::operator_hint;
@@ -283,13 +306,18 @@ pub use coordination::election::Leadership;
 pub use coordination::fencing::{Guard, GuardedClient};
 pub use coordination::lease::{AttachedKeys, KeepAlive};
 pub use coordination::lock::Lock;
+pub use coordination::registration::Registration;
 pub use coordination::session::Session;
 pub use error::{Error, ExecutionStatus};
+pub use error_kind::ErrorKind;
 /// The generated protobuf messages.
 pub use holdfast_proto as proto;
 pub use holdfast_proto::reason::Reason;
+pub use keys::counter::Add;
+pub use keys::entry::{Entry, json};
 pub use keys::expiring::{ExpiringPut, ExpiringPutResponse};
 pub use keys::kv::{Compact, Delete, Get, Order, Put, SortBy};
+pub use keys::live_copy::{LiveCopy, PrefixState};
 pub use keys::past::PastRange;
 pub use keys::range::prefix_end;
 pub use keys::read::MaybeStale;
@@ -298,6 +326,7 @@ pub use keys::watch::{Update, Watch, WatchBuilder};
 pub use options::{KEEP_ALIVE_INTERVAL_MIN, Options};
 pub use stats::{ClientStats, EndpointStats};
 pub use tonic::Code;
+pub use types::{LeaseId, Revision, Ttl};
 
 /// Compiles the program in the README.
 #[cfg(doctest)]

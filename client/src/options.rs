@@ -41,7 +41,14 @@ pub struct Options {
     /// recent ones. Reads with [`Priority::P2`](crate::Priority::P2) never are.
     /// Either way, reads leave a silent member.
     pub hedge_reads: bool,
+    /// Its type cannot be named outside this crate. So a program must write `..Options::default()`, and a new option
+    /// breaks none. `#[non_exhaustive]` would forbid that syntax.
+    #[doc(hidden)]
+    pub _more: MoreOptions,
 }
+
+#[derive(Clone, Copy, Debug)]
+pub struct MoreOptions(());
 
 impl Default for Options {
     fn default() -> Self {
@@ -59,6 +66,7 @@ impl Default for Options {
             zone: None,
             concurrency: Concurrency::default(),
             hedge_reads: true,
+            _more: MoreOptions(()),
         }
     }
 }

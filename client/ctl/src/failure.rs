@@ -20,6 +20,8 @@ const BAD_FEATURE: u8 = 4;
 const INTERRUPTED: u8 = 5;
 /// Reading or writing a file or a stream failed.
 const IO: u8 = 6;
+/// A condition does not hold, or a key is missing. Nothing was changed.
+const CONDITION_FAILED: u8 = 7;
 /// `topology`: the cluster accepts writes, but would not after the loss of one more zone. `backup` and `restore`: the
 /// output names a problem.
 const AT_RISK: u8 = 10;
@@ -29,6 +31,8 @@ const UNAVAILABLE: u8 = 11;
 const MEMBERS_DIFFER: u8 = 10;
 /// `scrub`: no difference was found, but a member was not compared.
 const NOT_COMPARED: u8 = 11;
+/// `lock --wait`: the lock was not free in time. Few programs use this code, so it differs from that of the command.
+const LOCK_TAKEN: u8 = 112;
 /// A lock, a leadership or a lease was lost. Few programs use this code, so it differs from that of a locked command.
 const LOST: u8 = 113;
 /// Invalid command line.
@@ -121,6 +125,14 @@ impl Failure {
         Self::new(NOT_COMPARED, "")
     }
 
+    pub(crate) fn condition(message: impl Into<String>) -> Self {
+        Self::new(CONDITION_FAILED, message)
+    }
+
+    pub(crate) fn lock_taken(message: impl Into<String>) -> Self {
+        Self::new(LOCK_TAKEN, message)
+    }
+
     pub(crate) fn lost(message: impl Into<String>) -> Self {
         Self::new(LOST, message)
     }
@@ -169,6 +181,7 @@ impl From<Error> for Failure {
             Error::WatchCanceled { .. } | Error::Compacted { .. } => INTERRUPTED,
             Error::InvalidArgument(_) => BAD_ARGS,
             Error::LeaseNotRenewed { .. } => LOST,
+            Error::Rejected { .. } if error.reason() == Some(Reason::Fenced) => LOST,
             Error::Write(_) | Error::Snapshot(_) => IO,
             _ => ERROR,
         };

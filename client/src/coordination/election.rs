@@ -11,7 +11,7 @@ use tonic::Code;
 
 use crate::coordination::key_monitor::KeyMonitor;
 use crate::coordination::lock_queue::{self, QueuedKey, SessionOwner, queue_prefix, require_queue_key};
-use crate::{Client, Compare, Error, Guard, GuardedClient, Priority, Put, Reason, Session, Txn, Update, Watch};
+use crate::{Client, Compare, Error, Guard, GuardedClient, Priority, Put, Reason, Session, Ttl, Txn, Update, Watch};
 
 /// A leadership. Dropping it resigns, in the background. The notes on pauses at [`Lock`](crate::Lock) apply here too.
 #[derive(Debug)]
@@ -31,9 +31,26 @@ impl Client {
         &self,
         name: impl Into<Vec<u8>>,
         value: impl Into<Vec<u8>>,
-        ttl_s: i64,
+        ttl: impl Into<Ttl>,
     ) -> Result<Leadership, Error> {
-        run_campaign(self.session(ttl_s).await?, name.into(), value.into(), SessionOwner::Session).await
+        run_campaign(self.session(ttl).await?, name.into(), value.into(), SessionOwner::Session).await
+    }
+
+    /// Waits until it is elected, runs `work`, and resigns. Cancels the work like [`under_lock`](Self::under_lock).
+    ///
+    /// # Errors
+    /// As for [`under_lock`](Self::under_lock).
+    pub async fn as_leader<T, E: From<Error>>(
+        &self,
+        name: impl Into<Vec<u8>>,
+        value: impl Into<Vec<u8>>,
+        ttl: impl Into<Ttl>,
+        work: impl AsyncFnOnce(&Leadership) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let leadership = self.campaign(name, value, ttl).await?;
+        let result = leadership.monitor.unless_lost(work(&leadership)).await?;
+        let _ends_with_its_lease = leadership.resign().await;
+        result
     }
 
     /// The leader of the election `name`: its key, and as value its latest proclamation. `None` without a leader.

@@ -6,7 +6,7 @@
 use std::future::IntoFuture;
 
 use futures::future::BoxFuture;
-use holdfast_proto::etcdserverpb::{DeleteRangeResponse, PutResponse, TxnResponse};
+use holdfast_proto::etcdserverpb::{DeleteRangeResponse, PutResponse, TxnRequest, TxnResponse};
 use holdfast_proto::v1::guard::Held;
 use holdfast_proto::v1::guarded_kv_client::GuardedKvClient;
 use holdfast_proto::v1::{self, GuardedDeleteRangeRequest, GuardedPutRequest, GuardedTxnRequest};
@@ -34,8 +34,8 @@ impl Guard {
     }
 }
 
-/// A client whose writes all carry one guard. If the guard fails, the write returns [`Error::Rejected`] with
-/// [`FailedPrecondition`](tonic::Code::FailedPrecondition), and the message names the newer holder.
+/// A client whose writes all carry one guard. If the guard fails, the write is rejected with
+/// [`ErrorKind::Lost`](crate::ErrorKind::Lost), and the message names the newer holder.
 #[derive(Clone, Debug)]
 pub struct GuardedClient {
     client: Client,
@@ -95,4 +95,35 @@ macro_rules! awaitable {
 
 awaitable!(Put, put, GuardedPutRequest { put } => PutResponse);
 awaitable!(Delete, delete_range, GuardedDeleteRangeRequest { delete_range } => DeleteRangeResponse);
-awaitable!(Txn, txn, GuardedTxnRequest { txn } => TxnResponse);
+
+impl IntoFuture for Txn<GuardedClient> {
+    type Output = Result<TxnResponse, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let GuardedClient { client, guard } = self.client;
+        Box::pin(async move {
+            if self.request.is_extended() {
+                return send_extended(&client, Some(guard), self.request).await;
+            }
+            let send = |channel, request| {
+                let mut stub = stub(&client.core, channel);
+                async move { stub.txn(request).await }
+            };
+            client.keyed_write(GuardedTxnRequest { guard: Some(guard), txn: Some(self.request) }, send).await
+        })
+    }
+}
+
+/// Sends a transaction with an addition or a TTL by the method that a server without those lacks.
+pub(crate) async fn send_extended(
+    client: &Client,
+    guard: Option<v1::Guard>,
+    txn: TxnRequest,
+) -> Result<TxnResponse, Error> {
+    let send = |channel, request| {
+        let mut stub = stub(&client.core, channel);
+        async move { stub.extended_txn(request).await }
+    };
+    client.keyed_write(GuardedTxnRequest { guard, txn: Some(txn) }, send).await
+}

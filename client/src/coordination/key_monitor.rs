@@ -24,6 +24,15 @@ pub(super) struct KeyMonitor {
 }
 
 impl KeyMonitor {
+    /// Drops `work` at the loss, and then returns its reason.
+    pub(super) async fn unless_lost<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        tokio::select! {
+            biased;
+            why = self.lost() => Err(why),
+            result = work => Ok(result),
+        }
+    }
+
     /// The key existed at `revision`.
     pub(super) fn start(held: &QueuedKey, revision: i64) -> Self {
         let session = held.session.clone();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::coordination::key_monitor::KeyMonitor;
 use crate::coordination::lock_queue::{self, QueuedKey, SessionOwner};
-use crate::{Client, Error, Guard, GuardedClient, Session};
+use crate::{Client, Error, Guard, GuardedClient, Session, Ttl};
 use holdfast_proto::etcdserverpb::ResponseHeader;
 
 /// A held lock. Dropping it releases it in the background; [`unlock`](Lock::unlock) waits until that is done.
@@ -26,8 +26,37 @@ impl Client {
     /// # Errors
     /// [`Error::LeaseGone`] if the session is lost while waiting, and [`Error::LockBlocked`] behind an ordinary key.
     /// Dropping the future, for example by a timeout, leaves the queue.
-    pub async fn lock(&self, name: impl Into<Vec<u8>>, ttl_s: i64) -> Result<Lock, Error> {
-        acquire(self.session(ttl_s).await?, name.into(), SessionOwner::Session).await
+    pub async fn lock(&self, name: impl Into<Vec<u8>>, ttl: impl Into<Ttl>) -> Result<Lock, Error> {
+        acquire(self.session(ttl).await?, name.into(), SessionOwner::Session).await
+    }
+
+    /// Like [`lock`](Self::lock), but returns `None` if another session holds the lock.
+    pub async fn try_lock(&self, name: impl Into<Vec<u8>>, ttl: impl Into<Ttl>) -> Result<Option<Lock>, Error> {
+        let name = name.into();
+        // Saves three writes while the lock is taken.
+        if self.queue_holder(&name).await?.1.is_some() {
+            return Ok(None);
+        }
+        try_acquire(self.session(ttl).await?, name, SessionOwner::Session).await
+    }
+
+    /// Waits for the lock `name`, runs `work`, and releases the lock. As soon as the lock [may be lost](Lock::lost),
+    /// the work is canceled: its future is dropped at its next `await`, and tasks that it has spawned go on. That
+    /// happens before the lease can expire, but only after a revocation, so also write [with a guard](Lock::guarded).
+    ///
+    /// # Errors
+    /// That of `work`, those of [`lock`](Self::lock), and one of [`ErrorKind::Lost`](crate::ErrorKind::Lost) if the
+    /// work was canceled. A failed release is no error, because the work is done and the lock ends with its TTL.
+    pub async fn under_lock<T, E: From<Error>>(
+        &self,
+        name: impl Into<Vec<u8>>,
+        ttl: impl Into<Ttl>,
+        work: impl AsyncFnOnce(&Lock) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let lock = self.lock(name, ttl).await?;
+        let result = lock.monitor.unless_lost(work(&lock)).await?;
+        let _ends_with_its_lease = lock.unlock().await;
+        result
     }
 }
 
@@ -40,13 +69,30 @@ impl Session {
     pub async fn lock(&self, name: impl Into<Vec<u8>>) -> Result<Lock, Error> {
         acquire(self.clone(), name.into(), SessionOwner::Key).await
     }
+
+    /// Like [`lock`](Self::lock), but returns `None` if another session holds the lock.
+    pub async fn try_lock(&self, name: impl Into<Vec<u8>>) -> Result<Option<Lock>, Error> {
+        try_acquire(self.clone(), name.into(), SessionOwner::Key).await
+    }
 }
 
 async fn acquire(session: Session, name: Vec<u8>, session_owner: SessionOwner) -> Result<Lock, Error> {
     let entered = lock_queue::enqueue(session, name, Vec::new(), session_owner).await?;
-    let header = entered.queued_key.wait_until_first().await?;
-    let monitor = KeyMonitor::start(&entered.queued_key, header.revision);
-    Ok(Lock { monitor, queued_key: entered.queued_key, header })
+    wait_for_lock(entered.queued_key).await
+}
+
+async fn try_acquire(session: Session, name: Vec<u8>, session_owner: SessionOwner) -> Result<Option<Lock>, Error> {
+    let queued_key = lock_queue::enqueue(session, name.clone(), Vec::new(), session_owner).await?.queued_key;
+    let (_, holder) = queued_key.session.client().queue_holder(&name).await?;
+    if holder.is_some_and(|holder| holder.key != queued_key.key) {
+        return queued_key.leave().await.map(|()| None);
+    }
+    wait_for_lock(queued_key).await.map(Some)
+}
+
+async fn wait_for_lock(queued_key: QueuedKey) -> Result<Lock, Error> {
+    let header = queued_key.wait_until_first().await?;
+    Ok(Lock { monitor: KeyMonitor::start(&queued_key, header.revision), queued_key, header })
 }
 
 impl Lock {

@@ -4,6 +4,7 @@
 //! lock, election  one holder for each name; `fencing` has the writes that only the holder can make
 //! lock_queue      the queue of keys behind both; `retry_queue` repeats the removal of a key
 //! key_monitor     reports the deletion of its key to a holder
+//! registration    a key that returns after the loss of its lease
 //! session         a lease that is kept alive, with the keys attached to it
 //! lease           grant, revoke, keep alive
 //! ```
@@ -19,5 +20,6 @@ pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod lock_queue;
 pub(crate) mod queue_place;
+pub(crate) mod registration;
 mod retry_queue;
 pub(crate) mod session;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::client::RequestSettings;
 use crate::coordination::lock_queue::SessionKeys;
-use crate::{Client, Error, Guard, GuardedClient, KeepAlive, Priority};
+use crate::{Client, Error, Guard, GuardedClient, KeepAlive, Priority, Ttl};
 
 /// A lease that is renewed as long as this handle or a clone of it exists.
 ///
@@ -27,15 +27,15 @@ struct Inner {
 }
 
 impl Client {
-    /// Begins a session whose lease expires `ttl_s` seconds after its last renewal. A short TTL frees the locks of a
+    /// Begins a session whose lease expires `ttl` after its last renewal. A short TTL frees the locks of a
     /// dead owner soon; a long one keeps the locks of a slow owner.
     ///
     /// # Errors
     /// Those of [`lease_grant`](Self::lease_grant) and [`lease_keep_alive`](Self::lease_keep_alive).
-    pub async fn session(&self, ttl_s: i64) -> Result<Session, Error> {
+    pub async fn session(&self, ttl: impl Into<Ttl>) -> Result<Session, Error> {
         let settings = RequestSettings { priority: Some(Priority::P0), key: None, ..self.settings.clone() };
         let urgent = self.with_settings(settings);
-        let lease = urgent.lease_grant(ttl_s).await?;
+        let lease = urgent.lease_grant(ttl).await?;
         let keeper = self.lease_keep_alive(lease.id).await?;
         let (client, caller) = (urgent.long_lived(), self.long_lived());
         let inner = Inner { client, caller, keep_alive: keeper, keys: SessionKeys::default() };

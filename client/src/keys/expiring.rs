@@ -1,6 +1,4 @@
-//! A put with a TTL: the grant of a lease, and then the put with that lease.
-//!
-//! These are two writes, so [`ExpiringPut`] is a type of its own, which neither a transaction nor an outbox accepts.
+//! A put with a TTL: one write, or for a server that lacks it, the grant of a lease and then the put.
 
 use std::future::IntoFuture;
 use std::time::Duration;
@@ -11,17 +9,17 @@ use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
 use crate::client::RequestSettings;
-use crate::{AttachedKeys, Client, Error, ExecutionStatus, Put, Reason};
+use crate::{AttachedKeys, Client, Error, ErrorKind, ExecutionStatus, GuardedClient, Op, Put, Reason, Ttl};
 
 /// Short, because the caller waits for the error of its put, and the lease also ends by itself.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Writes one key that expires. See [`Put::ttl`].
 #[derive(Clone, Debug)]
-#[must_use = "a put does nothing until it is awaited"]
-pub struct ExpiringPut {
-    put: Put<Client>,
-    ttl: Duration,
+#[must_use = "a put does nothing until it is awaited or added to a transaction"]
+pub struct ExpiringPut<C = Client> {
+    put: Put<C>,
+    ttl_s: i64,
 }
 
 /// The result of an [`ExpiringPut`].
@@ -42,23 +40,61 @@ struct GrantedLease {
     is_new: bool,
 }
 
-impl Put<Client> {
-    /// Lets the key expire after `ttl`, by a new lease of its own. The TTL is rounded up to whole seconds, and the
-    /// server raises it to its minimum, which is a few seconds. Call this after the other options.
+impl<C> Put<C> {
+    /// Lets the key expire after `ttl`, by a new lease of its own. That lease ends early if the key is put again.
+    /// Call this after the other options.
     ///
-    /// The grant and the put share one deadline, and an error describes the put. After a rejected put, the lease is
-    /// revoked. With an [idempotency key](Client::with_idempotency_key), a repetition does not extend the key's life.
+    /// With an [idempotency key](Client::with_idempotency_key), a repetition does not extend the key's life.
     ///
-    /// The put fails with [`Error::InvalidArgument`] if `ttl` is zero, or with [`lease`](Self::lease) or
-    /// [`ignore_lease`](Self::ignore_lease). In a transaction, a guarded write or an outbox, use a lease instead:
+    /// The put fails if `ttl` is zero, or with [`lease`](Self::lease) or [`ignore_lease`](Self::ignore_lease).
     ///
-    /// ```compile_fail,E0277
-    /// # fn example(client: holdfast_client::Client, ttl: std::time::Duration) {
-    /// client.txn().then(client.put("key", "value").ttl(ttl));
-    /// # }
-    /// ```
-    pub fn ttl(self, ttl: Duration) -> ExpiringPut {
-        ExpiringPut { put: self, ttl }
+    /// etcd has no such put, nor has Holdfast below feature level 6 or before the cut-over of a migration. There the
+    /// client grants the lease first, which then lasts for its whole TTL, and a transaction or a guarded put is
+    /// rejected.
+    pub fn ttl(self, ttl: impl Into<Ttl>) -> ExpiringPut<C> {
+        ExpiringPut { put: self, ttl_s: ttl.into().seconds }
+    }
+}
+
+impl<C> ExpiringPut<C> {
+    fn into_put(mut self) -> Put<C> {
+        // To a server, zero would mean that the key does not expire. It rejects a negative TTL.
+        self.put.request.ttl = if self.ttl_s == 0 { -1 } else { self.ttl_s };
+        self.put
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        if self.put.request.lease != 0 || self.put.request.ignore_lease {
+            return Err(Error::InvalidArgument("put has both a TTL and a lease; use only one".to_owned()));
+        }
+        if self.ttl_s <= 0 {
+            return Err(Error::InvalidArgument("TTL is zero; omit it for a key that does not expire".to_owned()));
+        }
+        Ok(())
+    }
+}
+
+impl<C> From<ExpiringPut<C>> for Op {
+    fn from(put: ExpiringPut<C>) -> Self {
+        put.into_put().into()
+    }
+}
+
+impl From<PutResponse> for ExpiringPutResponse {
+    fn from(put: PutResponse) -> Self {
+        Self { lease: put.lease, ttl_s: put.ttl, put }
+    }
+}
+
+impl IntoFuture for ExpiringPut<GuardedClient> {
+    type Output = Result<ExpiringPutResponse, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            self.check()?;
+            Ok(self.into_put().into_txn().await?.first_put().into())
+        })
     }
 }
 
@@ -67,13 +103,22 @@ impl IntoFuture for ExpiringPut {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.send())
+        Box::pin(async move {
+            self.check()?;
+            match self.clone().into_put().into_txn().await {
+                Err(error) if error.kind() == ErrorKind::Unsupported => self.grant_and_put().await,
+                // The first call with this key may have been made before the upgrade.
+                Err(error) if error.reason() == Some(Reason::KeyReused) => self.grant_and_put().await,
+                response => Ok(response?.first_put().into()),
+            }
+        })
     }
 }
 
 impl ExpiringPut {
-    async fn send(self) -> Result<ExpiringPutResponse, Error> {
-        let ttl_s = self.checked_ttl_s()?;
+    /// The two writes share one deadline, and an error describes the put. After a rejected put, the lease is revoked.
+    async fn grant_and_put(self) -> Result<ExpiringPutResponse, Error> {
+        let ttl_s = self.ttl_s;
         let Put { request, client } = self.put;
         let settings = RequestSettings { deadline: Some(client.request_deadline()), ..client.settings.clone() };
         let caller_key = settings.key.clone();
@@ -100,17 +145,6 @@ impl ExpiringPut {
             let _expires_anyway = client.long_lived().with_timeout(REVOKE_TIMEOUT).lease_revoke(lease.id).await;
         }
         Err(error)
-    }
-
-    fn checked_ttl_s(&self) -> Result<i64, Error> {
-        if self.put.request.lease != 0 || self.put.request.ignore_lease {
-            return Err(Error::InvalidArgument("put has both a TTL and a lease; use only one".to_owned()));
-        }
-        if self.ttl.is_zero() {
-            return Err(Error::InvalidArgument("TTL is zero; omit it for a key that does not expire".to_owned()));
-        }
-        // The server rejects a TTL that is too large.
-        Ok(i64::try_from(self.ttl.as_nanos().div_ceil(1_000_000_000)).unwrap_or(i64::MAX))
     }
 }
 

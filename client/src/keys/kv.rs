@@ -19,7 +19,7 @@ use crate::call::Route;
 use crate::client_core::ClientCore;
 use crate::connection::connect::Channel;
 use crate::keys::range::range_setters;
-use crate::{Client, Error};
+use crate::{Client, Error, LeaseId, Revision, Txn};
 
 pub(crate) fn stub(core: &ClientCore, channel: Channel) -> KvClient<Channel> {
     KvClient::new(channel).max_decoding_message_size(core.options.response_bytes_max)
@@ -70,8 +70,8 @@ impl Put {
 impl<C> Put<C> {
     /// Attaches the key to a lease, which deletes it when the lease ends. Without this, the key is detached from its
     /// present lease.
-    pub fn lease(mut self, id: i64) -> Self {
-        self.request.lease = id;
+    pub fn lease(mut self, id: impl Into<LeaseId>) -> Self {
+        self.request.lease = id.into().0;
         self
     }
 
@@ -91,6 +91,12 @@ impl<C> Put<C> {
     pub fn ignore_lease(mut self) -> Self {
         self.request.ignore_lease = true;
         self
+    }
+
+    /// A transaction with only this put.
+    pub(crate) fn into_txn(self) -> Txn<C> {
+        let request = Txn::new().then(Put { request: self.request, client: () }).request;
+        Txn { request, client: self.client }
     }
 }
 
@@ -148,8 +154,8 @@ impl<C> Get<C> {
     }
 
     /// The state as of a past revision.
-    pub fn revision(mut self, revision: i64) -> Self {
-        self.request.revision = revision;
+    pub fn revision(mut self, revision: impl Into<Revision>) -> Self {
+        self.request.revision = revision.into().0;
         self
     }
 
@@ -288,8 +294,8 @@ impl Client {
     }
 
     /// Compacts the history before `revision`.
-    pub fn compact(&self, revision: i64) -> Compact {
-        Compact { request: CompactionRequest { revision, physical: false }, client: self.clone() }
+    pub fn compact(&self, revision: impl Into<Revision>) -> Compact {
+        Compact { request: CompactionRequest { revision: revision.into().0, physical: false }, client: self.clone() }
     }
 }
 

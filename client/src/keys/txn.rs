@@ -9,6 +9,7 @@ use holdfast_proto::etcdserverpb::compare::{CompareResult, CompareTarget, Target
 use holdfast_proto::etcdserverpb::request_op::Request;
 use holdfast_proto::etcdserverpb::{self as pb, RequestOp, TxnRequest, TxnResponse};
 
+use crate::coordination::fencing;
 use crate::keys::kv::{bytes, stub};
 use crate::keys::range::prefix_end;
 use crate::retry::RequestKind;
@@ -166,7 +167,7 @@ impl CompareBuilder<Value> {
     }
 }
 
-/// One operation of a transaction: a [`Put`], a [`Get`], a [`Delete`], or a nested [`Txn`].
+/// One operation of a transaction: a [`Put`], an [`Add`](crate::Add), a [`Get`], a [`Delete`], or a nested [`Txn`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Op(pub(crate) RequestOp);
 
@@ -254,6 +255,9 @@ impl IntoFuture for Txn<Client> {
     fn into_future(self) -> Self::IntoFuture {
         let client = self.client;
         Box::pin(async move {
+            if self.request.is_extended() {
+                return fencing::send_extended(&client, None, self.request).await;
+            }
             let send = |channel, request| {
                 let mut stub = stub(&client.core, channel);
                 async move { stub.txn(request).await }

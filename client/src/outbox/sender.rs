@@ -23,6 +23,8 @@ const FAILURE_INTERVAL: Duration = Duration::from_millis(250);
 /// Rejections that are not about the write itself, and may pass.
 const TEMPORARY_REJECTIONS: &[Reason] = &[
     Reason::KeysNeedUpgrade,
+    Reason::PutNeedsUpgrade,
+    Reason::PutNeedsCutover,
     Reason::KeysNeedCutover,
     Reason::SwitchedOff,
     Reason::StorageLimit,

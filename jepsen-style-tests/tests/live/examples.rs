@@ -10,10 +10,11 @@ use holdfast_jepsen::testbed::process::command;
 use crate::cluster::{addresses, start_holdfast, start_with_tls};
 
 /// The examples whose only argument is the endpoints, and a part of their output.
-const SIMPLE: [(&str, &str); 8] = [
+const SIMPLE: [(&str, &str); 9] = [
+    ("scheduler", "2 jobs done"),
     ("put_get", "deleted 2 keys"),
     ("transaction", "ann has 70, bob has 30"),
-    ("watch_prefix", r#"local copy: {b"config/size": b"large"}"#),
+    ("watch_prefix", "local copy: config/size = large\nat most"),
     ("service_registration", "web is at 10.0.0.7:8080\n0 instances after"),
     ("fenced_lock", "late write rejected"),
     ("leader_election", "has a leader at the end: false"),

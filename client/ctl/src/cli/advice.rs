@@ -43,7 +43,7 @@ impl Advice {
 
 fn after_unknown_outcome(command: &Command) -> &'static str {
     match command {
-        Command::Put(_) | Command::Del(_) | Command::Txn(_) => READ_KEYS,
+        Command::Put(_) | Command::Add(_) | Command::Del(_) | Command::Txn(_) => READ_KEYS,
         Command::Compaction(_) | Command::Defrag(_) | Command::Alarm(AlarmCommand::Disarm) | Command::Upgrade(_) => {
             REPEAT
         }

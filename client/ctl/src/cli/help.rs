@@ -12,7 +12,9 @@ Exit codes:
   3, 4    Invalid standard input; invalid value of a flag
   5       The server ended the watch
   6       A file could not be read or written
+  7       A condition such as --if-value does not hold, or the key of --raw is missing
   10, 11  A check such as `status` or `backup status` found a problem; a severe one
+  112     A lock was not free within the time of --wait
   113     A lock or a leadership was lost, or a lease was not renewed in time
   128     Invalid arguments";
 
@@ -24,7 +26,11 @@ const GROUPS: [(&str, &[&str]); 9] = [
             "put app/mode blue",
             "put services/web/n1 10.0.0.1:80 --lease 694d7f2a8c1b0e05",
             "put codes/ann 4711 --ttl 30s",
+            "put app/mode green --if-value blue",
+            "put jobs/7 done --lock locks/jobs --token 4711",
+            "add visits 1",
             "get app/mode",
+            "get app/mode --raw",
             "get app/mode --at 2h",
             "get --prefix app/ --keys-only",
             "del --prefix tmp/",

@@ -29,9 +29,12 @@ impl Cli {
         let command = &self.command;
         let is_lease_write =
             matches!(command, Command::Lease(LeaseCommand::Grant { .. } | LeaseCommand::Revoke { .. }));
-        let is_one_write = is_lease_write || matches!(command, Command::Put(_) | Command::Del(_) | Command::Txn(_));
+        let is_one_write =
+            is_lease_write || matches!(command, Command::Put(_) | Command::Add(_) | Command::Del(_) | Command::Txn(_));
         if self.globals.request.has_key() && !is_one_write {
-            return Err(Failure::args("--idempotency-key is only for put, del, txn, lease grant and lease revoke"));
+            return Err(Failure::args(
+                "--idempotency-key is only for put, add, del, txn, lease grant and lease revoke",
+            ));
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ use self::access::{auth, policy};
 use self::coordination::{lease, lock, locks};
 use self::health::{alarm, endpoint, events, probe, scrub, status, topology};
 use self::inspect::{diff, du, history, ls, top};
-use self::keys::{del, get, put, txn, watch};
+use self::keys::{add, del, get, put, txn, watch};
 use self::members::{gameday, init, kubernetes, member, move_leader, upgrade, wait};
 use self::storage::copy::{export, import};
 use self::storage::{backup, compaction, defrag, migrate, replication, restore, snapshot};
@@ -40,11 +40,14 @@ pub(crate) const VERSION: &str = concat!("version: ", env!("CARGO_PKG_VERSION"),
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Puts a key; without a value, reads it from standard input
-    Put(put::PutArgs),
+    Put(put::PutCommand),
+    /// Adds a number to a counter, and prints the sum
+    #[command(after_help = add::HELP)]
+    Add(add::AddCommand),
     /// Gets a key or a range of keys
     Get(get::GetArgs),
     /// Deletes a key or a range of keys
-    Del(del::DelArgs),
+    Del(del::DelCommand),
     /// Reads a transaction from standard input and executes it
     #[command(after_help = txn::HELP)]
     Txn(txn::TxnArgs),
@@ -205,6 +208,7 @@ pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), F
     }
     match command {
         Command::Put(args) => put::put(session, args).await,
+        Command::Add(args) => add::add(session, args).await,
         Command::Get(args) => get::get(session, args).await,
         Command::Del(args) => del::del(session, args).await,
         Command::Compaction(args) => compaction::compaction(session, args).await,

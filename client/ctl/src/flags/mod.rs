@@ -57,7 +57,7 @@ pub(crate) struct Globals {
     pub(crate) write_out: Format,
     /// Show keys and values as \xNN, and in the JSON of `member` the IDs in hexadecimal
     #[arg(long, global = true)]
-    hex: bool,
+    pub(crate) hex: bool,
     #[command(flatten)]
     tls: TlsArgs,
     #[command(flatten)]

@@ -11,7 +11,7 @@ pub(crate) struct RequestArgs {
     /// Under overload, p2 is rejected first and p0 last [default: by the kind of request]
     #[arg(long, global = true, value_enum)]
     priority: Option<PriorityName>,
-    /// For put, del, txn, lease grant and lease revoke: execute at most once in 24 h, however often it is repeated
+    /// For put, add, del, txn, lease grant and lease revoke: execute at most once in 24 h, however often it is repeated
     #[arg(long, global = true, value_name = "TEXT")]
     idempotency_key: Option<String>,
 }

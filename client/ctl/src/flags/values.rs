@@ -10,7 +10,7 @@ use holdfast_proto::text::parse_duration;
 use crate::failure::Failure;
 
 /// The keys of a read, a deletion or a permission.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(crate) struct RangeArgs {
     #[arg(required_unless_present = "all")]
     key: Option<OsString>,

@@ -34,7 +34,7 @@ pub(crate) fn pairs<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>, bytes: Byte
 
 impl Simple for PutResponse {
     fn simple(&self, bytes: ByteStyle) -> Vec<u8> {
-        let mut out = b"OK\n".to_vec();
+        let mut out = self.sum.map_or_else(|| "OK\n".to_owned(), |sum| format!("{sum}\n")).into_bytes();
         out.extend(pairs(&self.prev_kv, bytes));
         out
     }
@@ -110,9 +110,15 @@ to_json!(
         .bytes("value", &kv.value)
         .unless_zero("lease", kv.lease),
 
-    PutResponse: put => Object::default()
-        .message("header", put.header.as_ref())
-        .message("prev_kv", put.prev_kv.as_ref()),
+    // With a TTL, also the fields of `lease grant`.
+    PutResponse: put => put.sum.into_iter().fold(
+        Object::default()
+            .message("header", put.header.as_ref())
+            .message("prev_kv", put.prev_kv.as_ref())
+            .unless_zero("ID", put.lease)
+            .unless_zero("TTL", put.ttl),
+        |object, sum| object.always("sum", sum),
+    ),
 
     RangeResponse: range => Object::default()
         .message("header", range.header.as_ref())

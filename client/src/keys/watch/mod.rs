@@ -41,7 +41,7 @@ use crate::connection::silence::{self, Wait};
 use crate::keys::kv::bytes;
 use crate::keys::range::range_setters;
 use crate::retry::{self, Backoff, FailureKind, RequestKind};
-use crate::{Client, Error, rt};
+use crate::{Client, Error, Revision, rt};
 use position::{BROADCAST_WATCH_ID, Step, WatchPosition};
 
 /// Longest backoff between two attempts to resume.
@@ -82,8 +82,8 @@ impl WatchBuilder {
     range_setters!();
 
     /// The first revision to deliver, in the past or in the future. Default: from now on.
-    pub fn start_revision(mut self, revision: i64) -> Self {
-        self.request.start_revision = revision;
+    pub fn start_revision(mut self, revision: impl Into<Revision>) -> Self {
+        self.request.start_revision = revision.into().0;
         self
     }
 

@@ -2,6 +2,7 @@
 
 #[path = "../../../../client/ctl/src/cli/advised.rs"]
 mod advised;
+mod conditions;
 mod copy;
 mod etcdctl;
 mod every_command;

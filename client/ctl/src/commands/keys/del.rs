@@ -2,7 +2,10 @@
 
 use clap::Args;
 use holdfast_client::Delete;
+use holdfast_client::proto::etcdserverpb::DeleteRangeResponse;
+use holdfast_client::proto::etcdserverpb::response_op::Response;
 
+use super::condition::ConditionArgs;
 use crate::failure::Failure;
 use crate::flags::values::{KeySelection, RangeArgs};
 use crate::session::Session;
@@ -16,9 +19,30 @@ pub(crate) struct DelArgs {
     prev_kv: bool,
 }
 
-pub(crate) async fn del(session: &Session, args: DelArgs) -> Result<(), Failure> {
-    let answer = del_of(args)?.with(&session.client).await?;
-    session.printer.show(&answer)
+#[derive(Debug, Args)]
+pub(crate) struct DelCommand {
+    #[command(flatten)]
+    del: DelArgs,
+    #[command(flatten)]
+    conditions: ConditionArgs,
+}
+
+pub(crate) async fn del(session: &Session, DelCommand { del, conditions }: DelCommand) -> Result<(), Failure> {
+    if conditions.is_empty() {
+        return session.printer.show(&del_of(del)?.with(&session.client).await?);
+    }
+    session.printer.reject_table()?;
+    let key = match del.range.clone().select_explicitly()? {
+        KeySelection::Key(key) => key,
+        _ if conditions.is_on_key() => return Err(Failure::args("the --if flags need one key, not a range")),
+        _ => Vec::new(),
+    };
+    let mut response = conditions.execute(&session.client, &key, del_of(del)?.into()).await?;
+    let deleted = match response.responses.pop().and_then(|operation| operation.response) {
+        Some(Response::ResponseDeleteRange(deleted)) => deleted,
+        _ => DeleteRangeResponse::default(),
+    };
+    session.printer.show(&DeleteRangeResponse { header: response.header, ..deleted })
 }
 
 pub(crate) fn del_of(args: DelArgs) -> Result<Delete, Failure> {

@@ -7,8 +7,8 @@ use holdfast_client::{Get, Order, Priority, SortBy};
 use crate::failure::{Failure, warn};
 use crate::flags::point::RevisionOrTime;
 use crate::flags::values::{KeySelection, RangeArgs};
-use crate::output::Format;
 use crate::output::keys::{Listing, ValueStyle};
+use crate::output::{self, Format};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -42,6 +42,9 @@ pub(crate) struct GetArgs {
     /// Show only the number of keys
     #[arg(long)]
     count_only: bool,
+    /// Print exactly the bytes of one key's value; exit code 7 if the key does not exist
+    #[arg(long, conflicts_with_all = ["range_end", "prefix", "from_key", "all", "keys_only", "count_only"])]
+    raw: bool,
 }
 
 pub(crate) async fn get(session: &Session, args: GetArgs) -> Result<(), Failure> {
@@ -51,6 +54,10 @@ pub(crate) async fn get(session: &Session, args: GetArgs) -> Result<(), Failure>
     if args.print_value_only && session.globals.write_out != Format::Simple {
         return Err(Failure::args("print-value-only is only for `--write-out=simple`"));
     }
+    if args.raw && (session.globals.write_out != Format::Simple || session.globals.hex) {
+        return Err(Failure::args("--raw prints the bytes as they are; leave out --write-out and --hex"));
+    }
+    let is_raw = args.raw;
     let style = match (args.print_value_only, args.count_only) {
         (_, true) => ValueStyle::Count,
         (true, false) => ValueStyle::Values,
@@ -70,6 +77,9 @@ pub(crate) async fn get(session: &Session, args: GetArgs) -> Result<(), Failure>
             past.response
         }
     };
+    if is_raw {
+        return output::write(&answer.kvs.first().ok_or_else(|| Failure::condition("key not found"))?.value);
+    }
     session.printer.show(&Listing { answer, style })
 }
 
@@ -78,6 +88,9 @@ pub(crate) fn get_of(args: GetArgs) -> Result<Get, Failure> {
     let (RevisionOrTime::Revision(revision), None) = (args.rev, args.at) else {
         return Err(Failure::feature("--at and times are not supported in a transaction; use --rev with a revision"));
     };
+    if args.raw {
+        return Err(Failure::feature("--raw is not supported in a transaction"));
+    }
     Ok(get_without_revision(args)?.revision(revision))
 }
 

@@ -1,7 +1,9 @@
-//! Commands on keys: `put`, `get`, `del`, `txn` and `watch`.
+//! Commands on keys: `put`, `add`, `get`, `del`, `txn` and `watch`.
 //!
-//! The operations of `txn` are parsed with the arguments of `put`, `get` and `del`, so they have the same syntax.
+//! The operations of `txn` are parsed with the arguments of the first four, so they have the same syntax.
 
+pub(crate) mod add;
+mod condition;
 pub(crate) mod del;
 pub(crate) mod get;
 pub(crate) mod put;

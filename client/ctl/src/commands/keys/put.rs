@@ -5,12 +5,14 @@ use std::io::Read;
 use std::time::Duration;
 
 use clap::Args;
-use holdfast_client::{ExpiringPutResponse, Put};
+use holdfast_client::proto::etcdserverpb::PutResponse;
+use holdfast_client::{Op, Put};
 use holdfast_proto::text::parse_duration;
 
+use super::condition::ConditionArgs;
 use crate::failure::{Failure, warn};
 use crate::flags::values::{bytes, lease_id};
-use crate::output::{ByteStyle, Object, Simple, Tabular, go, to_json};
+use crate::output::go;
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -35,22 +37,42 @@ pub(crate) struct PutArgs {
     ignore_lease: bool,
 }
 
-pub(crate) async fn put(session: &Session, mut args: PutArgs) -> Result<(), Failure> {
+#[derive(Debug, Args)]
+pub(crate) struct PutCommand {
+    #[command(flatten)]
+    put: PutArgs,
+    #[command(flatten)]
+    conditions: ConditionArgs,
+}
+
+pub(crate) async fn put(
+    session: &Session,
+    PutCommand { put: mut args, conditions }: PutCommand,
+) -> Result<(), Failure> {
     if args.value.is_none() && !args.ignore_value {
         let mut typed = Vec::new();
         std::io::stdin().read_to_end(&mut typed).map_err(|error| Failure::file("cannot read the value", &error))?;
         args.value = Some(std::os::unix::ffi::OsStringExt::from_vec(typed));
     }
-    let ttl = args.ttl.take();
-    let put = put_of(args)?.with(&session.client);
-    let Some(ttl) = ttl else { return session.printer.show(&put.await?) };
+    let ttl = args.ttl;
+    if conditions.is_empty() && ttl.is_none() {
+        return session.printer.show(&put_without_ttl(args)?.with(&session.client).await?);
+    }
     session.printer.reject_table()?;
-    let answer = put.ttl(ttl).await?;
+    let answer = match ttl.filter(|_| conditions.is_empty()) {
+        // Outside a transaction, it works with etcd too.
+        Some(ttl) => put_without_ttl(args)?.with(&session.client).ttl(ttl).await?,
+        None => {
+            let key = bytes(args.key.clone());
+            conditions.execute(&session.client, &key, put_of(args)?).await?.first_put().into()
+        }
+    };
+    let Some(ttl) = ttl else { return session.printer.show(&answer.put) };
     if Duration::from_secs(answer.ttl_s.unsigned_abs()) > ttl {
         let reason = "a lease has whole seconds, and the cluster has a minimum";
         warn(&format!("Note: the TTL is {}s, not {}: {reason}", answer.ttl_s, go::duration(ttl)));
     }
-    session.printer.show(&answer)
+    session.printer.show(&PutResponse { lease: answer.lease, ttl: answer.ttl_s, ..answer.put })
 }
 
 /// A number without a unit is seconds, as in `lease grant` and `lock --ttl`.
@@ -62,10 +84,17 @@ fn parse_ttl(text: &str) -> Result<Duration, String> {
     }
 }
 
-pub(crate) fn put_of(args: PutArgs) -> Result<Put, Failure> {
-    if args.ttl.is_some() {
-        return Err(Failure::args("--ttl in a transaction: it cannot grant a lease; use `lease grant`, then --lease"));
-    }
+/// An operation of a transaction.
+pub(crate) fn put_of(args: PutArgs) -> Result<Op, Failure> {
+    let ttl = args.ttl;
+    let put = put_without_ttl(args)?;
+    Ok(match ttl {
+        Some(ttl) => put.ttl(ttl).into(),
+        None => put.into(),
+    })
+}
+
+fn put_without_ttl(args: PutArgs) -> Result<Put, Failure> {
     if args.ignore_value && args.value.is_some() {
         return Err(Failure::args("put command needs only 1 argument when 'ignore-value' is set; leave the value out"));
     }
@@ -87,20 +116,3 @@ pub(crate) fn put_of(args: PutArgs) -> Result<Put, Failure> {
     }
     Ok(put)
 }
-
-impl Simple for ExpiringPutResponse {
-    fn simple(&self, bytes: ByteStyle) -> Vec<u8> {
-        self.put.simple(bytes)
-    }
-}
-
-// The fields of a put, then those of `lease grant`.
-to_json!(
-    ExpiringPutResponse: answer => Object::default()
-        .message("header", answer.put.header.as_ref())
-        .message("prev_kv", answer.put.prev_kv.as_ref())
-        .always("ID", answer.lease)
-        .always("TTL", answer.ttl_s),
-);
-
-impl Tabular for ExpiringPutResponse {}

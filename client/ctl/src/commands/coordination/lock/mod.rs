@@ -13,12 +13,14 @@ mod offspring;
 pub(crate) mod watchdog;
 
 use std::ffi::OsString;
+use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
 use futures::StreamExt;
-use holdfast_client::Error;
 use holdfast_client::proto::etcdserverpb::RangeResponse;
+use holdfast_client::{Error, Lock};
+use holdfast_proto::text::parse_duration;
 
 use crate::failure::{Failure, warn};
 use crate::flags::values::{bytes, ttl_s};
@@ -38,6 +40,9 @@ the loss of the lock, the exit code is 113.";
 const ELECTION_TTL_S: i64 = 60;
 /// After a loss the cluster may be unreachable, and the lease ends by itself.
 const CLOSE_AFTER_LOSS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// After `--wait`. Without a quorum, the client would try for as long as the lease may last.
+const LAST_TRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An operator who types one of these expects a list, and would get a command that does not end.
 const LISTING_WORDS: [&str; 2] = ["list", "ls"];
@@ -70,6 +75,9 @@ pub(crate) struct LockArgs {
     /// In seconds, or a duration such as 2m: without renewal, the lock is released after this time
     #[arg(long, default_value_t = 10, value_parser = ttl_s)]
     ttl: i64,
+    /// Give up after this time, such as 30s, with exit code 112; 0 does not wait [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = parse_wait)]
+    wait: Option<Duration>,
     /// Command to run while the lock is held
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<OsString>,
@@ -93,11 +101,11 @@ pub(crate) async fn lock(session: &Session, args: LockArgs) -> Result<(), Failur
     let waited = tokio::select! {
         biased;
         _ = interruptions.next() => None,
-        lock = kept.lock(name) => Some(lock),
+        lock = acquire(&kept, name, args.wait) => Some(lock),
     };
     let lock = match waited {
         None => return close(kept, Err(Failure::error("context canceled"))).await,
-        Some(Err(error)) => return close(kept, Err(error.into())).await,
+        Some(Err(failure)) => return close(kept, Err(failure)).await,
         Some(Ok(lock)) => lock,
     };
     let result = match args.command.split_first() {
@@ -114,6 +122,26 @@ pub(crate) async fn lock(session: &Session, args: LockArgs) -> Result<(), Failur
         warn(&format!("Warning: unlock failed, the lock ends with its lease: {}", error.message()));
     }
     close(kept, result).await
+}
+
+async fn acquire(kept: &holdfast_client::Session, name: Vec<u8>, wait: Option<Duration>) -> Result<Lock, Failure> {
+    let Some(wait) = wait else { return Ok(kept.lock(name).await?) };
+    let mut waiting = pin!(kept.lock(name.clone()));
+    if !wait.is_zero()
+        && let Ok(lock) = tokio::time::timeout(wait, &mut waiting).await
+    {
+        return Ok(lock?);
+    }
+    // A short wait may have ended before the first answer. This call shares the place in the queue.
+    let taken = || format!("lock is taken: \"{}\"; `holdfastctl locks` shows its holder", name.escape_ascii());
+    let tried = tokio::time::timeout(LAST_TRY_TIMEOUT, kept.try_lock(name.clone())).await;
+    let tried = tried.map_err(|_| Failure::lock_taken("lock not acquired in time: the cluster does not answer"))?;
+    tried?.ok_or_else(|| Failure::lock_taken(taken()))
+}
+
+/// A number without a unit is seconds, as in `--ttl`.
+fn parse_wait(text: &str) -> Result<Duration, String> {
+    text.trim().parse().map(Duration::from_secs).or_else(|_| parse_duration(text))
 }
 
 fn is_loss(result: &Result<(), Failure>) -> bool {

@@ -20,6 +20,7 @@ line is an empty block.
   value(\"key2\") = \"old\"
 
   put key1 \"new value\"
+  add key3 1
   get key2
 
   del key1 --prefix

@@ -1,8 +1,9 @@
-//! The syntax of `txn`: comparisons such as `mod("key") > "0"`, and `get`, `put` and `del` as on the command line.
+//! The syntax of `txn`: comparisons such as `mod("key") > "0"`, and operations as on the command line.
 
 use clap::{Parser, Subcommand};
 use holdfast_client::{Compare, Op};
 
+use crate::commands::keys::add::{AddArgs, add_of};
 use crate::commands::keys::del::{DelArgs, del_of};
 use crate::commands::keys::get::{GetArgs, get_of};
 use crate::commands::keys::put::{PutArgs, put_of};
@@ -71,6 +72,7 @@ struct OperationLine {
 enum Operation {
     Get(GetArgs),
     Put(PutArgs),
+    Add(AddArgs),
     Del(DelArgs),
 }
 
@@ -85,7 +87,8 @@ pub(crate) fn parse_operation(line: &str) -> Result<Op, Failure> {
     })?;
     Ok(match parsed.operation {
         Operation::Get(args) => get_of(args)?.into(),
-        Operation::Put(args) => put_of(args)?.into(),
+        Operation::Put(args) => put_of(args)?,
+        Operation::Add(args) => add_of(args).into(),
         Operation::Del(args) => del_of(args)?.into(),
     })
 }
