@@ -13,8 +13,8 @@ cd "$here/../../.."
 . .ci/skips.sh
 
 readonly pg_names=(alpha beta)
-# In the log of Patroni.
-readonly trouble='ERROR|[Dd]emot'
+# Only Patroni's lines, whose time has a comma. In the same file, the replica logs an error for each row of the writer.
+readonly trouble=',[0-9]{3} (ERROR|.*[Dd]emot)'
 
 [ "$(id -u)" = 0 ] ||
     skip_rest "PostgreSQL must not run as root, and this script starts it as the user postgres: run it as root"
