@@ -63,7 +63,7 @@ pub fn resolve(flags: &[(&str, String)], environment: &BTreeMap<String, String>)
         limits: limits(&shared, CompatMode::Holdfast),
         keepalive: keepalive(&shared.limits),
     };
-    reject_unknown_callers(&settings)?;
+    reject_unknown_callers(&settings, &shared)?;
     if settings.upstream.skips_verification {
         warnings.push("--insecure-skip-tls-verify: any server can pose as a member; use --cacert".to_owned());
     }
@@ -133,11 +133,11 @@ fn port_tls(flags: &Flags, own: &Addresses, warnings: &mut Vec<String>) -> Resul
 }
 
 /// The ports for metrics serve no keys, so they may be open.
-fn reject_unknown_callers(settings: &AgentSettings) -> Result<(), ConfigError> {
+fn reject_unknown_callers(settings: &AgentSettings, flags: &Flags) -> Result<(), ConfigError> {
     if settings.upstream.key_pair.is_none() {
         return Ok(());
     }
-    let requires_certificates = settings.tls.client.trusted_ca_file.is_some();
+    let requires_certificates = flags.client_tls.trusted_ca_file.is_some();
     let is_closed = |url: &str| is_local(url) || has_tls(url) && requires_certificates;
     if let Some(url) = settings.listen_client_urls.iter().find(|url| !is_closed(url)) {
         return conflict(format!(
