@@ -180,7 +180,7 @@ class Cluster:
             r"--endpoints https://\S+": "",
             r"^curl": "curl --silent --fail --noproxy '*'",
             r"http://<client address>|<one member>": self.urls[0],
-            r"<client address>": self.urls[0].removeprefix("http://"),
+            r"<client address>|localhost:2379(?=/kv/)": self.urls[0].removeprefix("http://"),
             r"(http://<new address>:2380|<url>|<new URL>)": free_url,
             r"verify /var/lib/holdfast/data": lambda: f"verify {self.stopped_copy()}",
             r"(?<=backup.db --data-dir )\S+": lambda: str(self.stopped_copy()),

@@ -70,7 +70,7 @@ async fn values_are_written_swapped_and_deleted() {
         let once = [("idempotency-key", url.as_str())];
         assert_eq!([text(url, "POST /kv/n?add=5", &once).await, text(url, "POST /kv/n?add=5", &once).await], ["5"; 2]);
         assert_eq!(status(url, "PUT /kv/n?ttl=1h", &[]).await, 204);
-        assert_eq!(cluster.client().leases().await.expect("a list").leases.len(), 1);
+        assert!(cluster.client().get("n").entry().await.expect("read").expect("written").lease.is_some());
         assert_eq!(status(url, "POST /kv/n?add=1", &[]).await, 409);
         assert_eq!(text(url, "DELETE /kv/n?prefix", &[]).await, "{\"deleted\":1}\n");
         assert_eq!(send(url, "PUT /kv/large", &[], &vec![0; 1600 * 1024]).await.status(), 413);
