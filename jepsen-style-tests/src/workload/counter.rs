@@ -31,8 +31,6 @@ struct Tally {
     possible: i64,
     /// Of the acknowledged ones.
     sums: BTreeSet<i64>,
-    /// The lease that the last acknowledged put has replaced.
-    replaced_lease: Option<i64>,
 }
 
 impl Workload for Counter {
@@ -52,8 +50,8 @@ impl Workload for Counter {
     fn final_reads(&self, context: &WorkloadContext) -> BoxFuture<'static, ()> {
         let (mut client, tally) = (Client::new(context, context.clients), Arc::clone(&self.tally));
         Box::pin(async move {
-            add(&mut client, &tally).await;
-            let Some(id) = tally.lock().replaced_lease else { return };
+            // Both in the last cluster, because a migration turns the lease of a put into an ordinary one.
+            let (Some(id), Some(_)) = (add(&mut client, &tally).await, add(&mut client, &tally).await) else { return };
             let mut leases = LeaseClient::new(client.random_channel());
             let left = await_response(leases.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false })).await;
             if left.ok().is_some_and(|lease| lease.ttl >= 0) {
@@ -73,7 +71,8 @@ impl Workload for Counter {
     }
 }
 
-async fn add(client: &mut Client, tally: &Mutex<Tally>) {
+/// Returns the new lease, if the transaction was acknowledged.
+async fn add(client: &mut Client, tally: &Mutex<Tally>) -> Option<i64> {
     let puts = [
         PutRequest { key: "counter/sum".into(), add: Some(1), ..PutRequest::default() },
         PutRequest { key: "counter/expiring".into(), ttl: TTL_S, prev_kv: true, ..PutRequest::default() },
@@ -91,17 +90,17 @@ async fn add(client: &mut Client, tally: &Mutex<Tally>) {
             if let Err(what) = tally.lock().record(&response, highest_before) {
                 client.context().report_bad_response(&what);
             }
+            return response.puts().last().map(|put| put.lease);
         }
         CallResult::Failed(_) => tally.lock().possible -= 1,
         CallResult::Unknown(_) | CallResult::Unexpected(_) => {}
     }
+    None
 }
 
 impl Tally {
     fn record(&mut self, response: &TxnResponse, highest_before: i64) -> Result<(), String> {
         let sum = response.first_put().sum();
-        let previous = response.puts().last().and_then(|put| put.prev_kv.as_ref());
-        self.replaced_lease = previous.map(|kv| kv.lease).or(self.replaced_lease);
         if sum <= highest_before || !self.sums.insert(sum) {
             return Err(format!("an addition is lost: the sum {sum} was returned after {highest_before}, or twice"));
         }
