@@ -17,6 +17,8 @@
 #   PODS=900             `kubernetes`: size of the deployment
 #   BASELINE=v0.1.0      `semver`, `upgrade-test`: the earlier commit; default: the last tag, else a fixed commit
 #   PGO=0                `dist`: a slower server, without profile-guided optimization and its second build
+#   ARCH=arm64           `dist`, `image`: build for that architecture, or for amd64; default: that of this machine
+#   PREFIX=~/.cargo      `install`: the programs go into its folder bin
 #   BIN=                 `image`, `helm-test`, `etcd-suites`: take the programs from this folder, and build none
 #   IMAGE=holdfast:0.1.0 `image`: its name
 #   STEPS=               `helm-test`: only these steps of jepsen-style-tests/compat/helm/run.sh, separated by spaces
@@ -38,12 +40,12 @@ programs := --workspace --bin holdfast --bin holdfastctl $(if $(filter dev,$(PRO
 # Simulator builds have their own target folder, so that both builds stay cached. Slightly optimized, because a seed
 # takes seconds of CPU otherwise, and with debug assertions, because they find bugs.
 sim_env := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR=target/sim
-sim_profile := $(foreach crate,agent base client jepsen node proto store,--config profile.dev.package.holdfast-$(crate).opt-level=1)
+sim_profile := $(foreach crate,admin agent base client jepsen node proto store,--config profile.dev.package.holdfast-$(crate).opt-level=1)
 sim_profile += --config profile.dev.package.validit.debug-assertions=true
 SEEDS ?= $(if $(filter command line environment,$(origin SEED)),1,50)
 SEED ?= 1
 
-shell_scripts := .cargo/cxx .ci/deps .ci/lint .ci/run .ci/test deploy/debian/* deploy/*.sh deploy/*/*.sh docs/demos/*.sh
+shell_scripts := .cargo/cxx .cargo/empty-cc .ci/deps .ci/lint .ci/run .ci/test deploy/debian/* deploy/*.sh deploy/*/*.sh docs/demos/*.sh
 shell_scripts += .ci/*.sh .ci/release/*.sh jepsen-style-tests/*/*.sh jepsen-style-tests/compat/*/*.sh
 
 help:
@@ -52,7 +54,7 @@ help:
 	@sed -n 's/^#   /  /p' Makefile
 
 ##@ Try it
-.PHONY: demo demo-restore demo-region demo-migrate
+.PHONY: demo demo-restore demo-region demo-migrate install
 
 demo: deps ## start three nodes in three zones, kill and freeze the leader, check that no write is lost
 	cargo build --profile $(PROFILE) $(programs)
@@ -70,6 +72,12 @@ demo-migrate: ## move a running etcd to Holdfast, with a writer, a watcher and a
 	@.ci/deps --etcd
 	cargo build --profile $(PROFILE) $(programs)
 	@BIN=$(bins) KEEP=$(KEEP) docs/demos/migrate.sh
+
+# Not `cargo install --git`, which ignores .cargo/config.toml, and builds each program with its own dependencies.
+PREFIX ?= $(or $(CARGO_HOME),$(HOME)/.cargo)
+install: deps ## build optimized programs, and copy them to ~/.cargo/bin
+	cargo build --release --locked --package holdfast-node --package holdfast-ctl --bins
+	install -D --target-directory $(PREFIX)/bin target/release/holdfast{,ctl}
 
 ##@ Develop
 .PHONY: deps test-deps fix check test test-long test-slow console console-test
@@ -98,7 +106,7 @@ check: ## formatting, lints, tidy rules, links in comments, licenses
 	cargo deny --log-level error check bans licenses sources
 	cargo clippy --workspace --all-targets -- -D warnings
 	@# In the workspace, the server turns on features that an application's build lacks.
-	cargo clippy -p holdfast-client -- -D warnings
+	cargo clippy -p holdfast-client --no-default-features -- -D warnings
 	RUSTDOCFLAGS="-D rustdoc::broken_intra_doc_links" cargo doc --workspace --no-deps --document-private-items
 	cargo test --workspace --test tidy
 
@@ -253,7 +261,7 @@ site: ## build the documents into target/site, and check their links; needs mdBo
 	@.ci/site.py
 
 ##@ Release
-.PHONY: pgo dist image release fixture semver upgrade-test install-test helm-test
+.PHONY: pgo dist image release fixture semver upgrade-test cross-test macos-check install-test helm-test
 
 pgo: deps ## build a faster server with profile-guided optimization, into target/pgo
 	.ci/release/pgo.sh
@@ -288,6 +296,18 @@ upgrade-test: test-deps ## upgrade from the build of BASELINE under load, go bac
 	cargo build $(programs)
 	HOLDFAST_OLD_BIN=$(CURDIR)/target/baseline/debug/holdfast \
 	    cargo test --workspace --test process earlier_build -- --ignored --nocapture
+
+cross-test: test-deps $(if $(BIN),,dist) ## with ARCH=arm64: run members of `dist` in qemu-user, beside native ones
+	cargo build $(programs)
+	printf '#!/bin/sh\nexec qemu-%s "%s" "$$@"\n' $(if $(filter arm64,$(ARCH)),aarch64,x86_64) \
+	    "$(abspath $(or $(BIN),target/dist/files/bin))/holdfast" | install /dev/stdin target/emulated-holdfast
+	HOLDFAST_OTHER_BIN=$(CURDIR)/target/emulated-holdfast \
+	    cargo test --workspace --test process two_architectures -- --ignored
+
+macos-check: deps ## check that the Rust code of the client and of holdfastctl compiles for macOS
+	rustup target add aarch64-apple-darwin
+	SDKROOT=/ CC_aarch64_apple_darwin=$(CURDIR)/.cargo/empty-cc \
+	    cargo clippy --target aarch64-apple-darwin -p holdfast-ctl -- -D warnings
 
 install-test: ## follow docs/start/install.md with the package of `dist`, on three containers; needs root
 	jepsen-style-tests/compat/install.sh

@@ -101,6 +101,7 @@ done
 git clean --quiet --force '*/release-bom.json'
 (cd node/console && npm sbom --sbom-format cyclonedx --package-lock-only --omit dev) >"$out/console-$version.cdx.json"
 
+rm -rf target/dist
 .ci/release/dist.sh
 cp target/dist/*.{deb,tar.gz} "$out"
 ARCHIVE=$out/holdfast-$version-image-$(uname -m).tar deploy/docker/build.sh

@@ -3,8 +3,11 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use holdfast_proto::etcdserverpb::cluster_client::ClusterClient;
+use holdfast_proto::etcdserverpb::{MemberListRequest, MemberListResponse};
 use tonic::metadata::MetadataMap;
 
+use crate::call::Route;
 use crate::call::idempotency::{CallerKey, KeySource};
 use crate::client_core::ClientCore;
 use crate::connection::connect::{Connector, TcpConnector};
@@ -66,7 +69,7 @@ impl Client {
     {
         let endpoints: Vec<String> = endpoints.into_iter().map(Into::into).collect();
         for endpoint in endpoints.iter().filter(|endpoint| !endpoint.trim().is_empty()) {
-            holdfast_proto::text::parse_endpoint(endpoint)
+            holdfast_proto::endpoint::parse_endpoint(endpoint)
                 .map_err(|why| Error::InvalidArgument(format!("invalid endpoint: {why}")))?;
             crate::connection::connect::url_for(endpoint.trim(), &options).map_err(Error::InvalidArgument)?;
         }
@@ -134,7 +137,9 @@ impl Client {
     }
 
     /// The deadline of a request that begins now.
-    pub(crate) fn request_deadline(&self) -> rt::Instant {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn request_deadline(&self) -> rt::Instant {
         self.deadline_or(self.core.options.request_timeout)
     }
 
@@ -143,6 +148,12 @@ impl Client {
         let left = self.settings.deadline.map(rt::time_until);
         let timeout = self.settings.timeout.into_iter().chain(left).min().unwrap_or(default_timeout);
         rt::Instant::now() + timeout.min(TIMEOUT_MAX)
+    }
+
+    /// The options with which the client was created.
+    #[must_use]
+    pub fn options(&self) -> &Options {
+        &self.core.options
     }
 
     /// The endpoints in use, as given or as announced by members.
@@ -160,6 +171,27 @@ impl Client {
     /// Queries all endpoints for the leader and returns its member ID.
     pub async fn find_leader(&self) -> Option<u64> {
         self.core.find_leader().await
+    }
+
+    /// The members, as a linearizable read.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] without a quorum.
+    pub async fn member_list(&self) -> Result<MemberListResponse, Error> {
+        self.list_members(MemberListRequest { linearizable: true }).await
+    }
+
+    /// The members as one member sees them: works without a quorum, but may miss the newest changes.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] when no member answers.
+    pub async fn member_list_serializable(&self) -> Result<MemberListResponse, Error> {
+        self.list_members(MemberListRequest { linearizable: false }).await
+    }
+
+    async fn list_members(&self, request: MemberListRequest) -> Result<MemberListResponse, Error> {
+        let send = |channel, request| async move { ClusterClient::new(channel).member_list(request).await };
+        self.unary(Route::read(), request, send).await
     }
 
     /// Replaces the endpoints by the client URLs of the members. Omits learners, which serve no requests, and members

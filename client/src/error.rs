@@ -3,10 +3,22 @@
 //! The variants show whether the request was executed. Each keeps the gRPC code and the server's text, on which etcd
 //! clients match.
 
-use holdfast_proto::reason::Reason;
+use holdfast_proto::reason::{Cause, Reason};
 use tonic::Code;
 
-use crate::admin::advice::outage_advice;
+/// Advice after an outage. The first cause that the error has counts. A slow login does not prove that there is no quorum.
+const OUTAGES: &[(Cause, &str)] = &[
+    (Cause::LoginUnfinished, "; members may be busy with other logins, or have no quorum"),
+    (Cause::StartWaits, "; use the endpoint of another member"),
+    (Cause::Error(Reason::NoLeader), "; check the quorum"),
+    (Cause::Error(Reason::NoConnection), "; check the endpoints and whether their members are up"),
+    (Cause::Error(Reason::TooManyRequests), "; send less, or later"),
+];
+
+/// The end of the text of an [`Error::Unavailable`] or an [`Error::Interrupted`]. May be empty.
+fn outage_advice(message: &str) -> &'static str {
+    OUTAGES.iter().find(|(cause, _)| cause.is_in(message)).map_or("", |(_, advice)| *advice)
+}
 
 /// Why a request, a watch or a lease ended without success.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -158,7 +170,9 @@ impl Error {
 
     /// The error of a repeated write, whose `earlier` attempt may have been executed. A lease that is gone settles
     /// that, because its keys are gone too.
-    pub(crate) fn after(self, earlier: Option<Self>) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn after(self, earlier: Option<Self>) -> Self {
         let is_certain = |error: &Self| error.execution_status() == ExecutionStatus::NotExecuted;
         match earlier {
             Some(earlier) if !is_certain(&earlier) && is_certain(&self) && self.code() != Some(Code::NotFound) => {

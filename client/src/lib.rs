@@ -202,7 +202,8 @@
 //! # TLS
 //!
 //! Endpoints with an `https` URL use TLS. [`Tls`] sets the trusted authorities and the client certificate; without it,
-//! the client trusts the system's authorities and sends no certificate.
+//! the client trusts the system's authorities and sends no certificate. Without the Cargo feature `tls`, which is on by
+//! default, such an endpoint is an error.
 //!
 //! # Authentication
 //!
@@ -262,7 +263,6 @@
 
 #![warn(missing_docs)]
 
-mod admin;
 mod auth;
 mod call;
 mod client;
@@ -271,8 +271,11 @@ mod connection;
 mod coordination;
 mod error;
 mod error_kind;
+#[doc(hidden)]
+pub mod internal;
 mod keys;
 mod options;
+#[cfg(feature = "outbox")]
 pub mod outbox;
 #[doc(hidden)]
 pub mod relay;
@@ -283,24 +286,14 @@ mod telemetry;
 mod tests;
 mod types;
 
-#[doc(hidden)]
-pub use admin::advice::operator_hint;
-pub use admin::cluster::JoinAs;
-pub use admin::diagnosis::Diagnosis;
-pub use admin::policy::{Limit, Switch, Tenant};
-pub use admin::replication::LostWritesEvent;
-pub use admin::replication::switchover::{Switched, Switchover, SwitchoverError};
-pub use admin::restore::copy::{ImportOptions, ImportOutcome, PrefixExport};
-pub use admin::restore::{KeyDifference, KeyOutcome, PrefixRestore, RestoreEvent, RestoreSummary};
-pub use admin::scrub::ScrubPace;
-pub use admin::snapshot::{SavedSnapshot, SnapshotDownload};
-pub use auth::{Access, Login, PermittedKeys};
+pub use auth::Login;
 pub use call::idempotency::Idempotency;
 pub use call::priority::{Concurrency, Priority};
 pub use call::retry;
 pub use client::Client;
 pub use connection::breaker::BreakerState;
 pub use connection::connect::{Channel, Connector, NO_CONNECTION, TcpConnector, not_connected};
+#[cfg(feature = "tls")]
 pub use connection::tls::Tls;
 pub use coordination::election::Leadership;
 pub use coordination::fencing::{Guard, GuardedClient};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{Concurrency, Error, Idempotency, Login, Tls};
+use crate::{Concurrency, Error, Idempotency, Login};
 
 /// etcd servers close the connection of a client that pings more often than this.
 pub const KEEP_ALIVE_INTERVAL_MIN: Duration = Duration::from_secs(5);
@@ -25,7 +25,8 @@ pub struct Options {
     /// How often to replace the endpoints by the client URLs of the cluster's members. `None`: never.
     pub endpoint_sync_interval: Option<Duration>,
     /// TLS settings. `None`: `https` endpoints are verified with the system's authorities.
-    pub tls: Option<Tls>,
+    #[cfg(feature = "tls")]
+    pub tls: Option<crate::Tls>,
     /// User and password, for a cluster with authentication.
     pub login: Option<Login>,
     /// Largest response accepted, in bytes.
@@ -59,6 +60,7 @@ impl Default for Options {
             keep_alive_interval: Duration::from_secs(10),
             keep_alive_timeout: Duration::from_secs(5),
             endpoint_sync_interval: None,
+            #[cfg(feature = "tls")]
             tls: None,
             login: None,
             response_bytes_max: 256 * 1024 * 1024,
@@ -88,7 +90,15 @@ impl Options {
         if self.endpoint_sync_interval == Some(zero) {
             return Err(Error::InvalidArgument("endpoint_sync_interval is zero; use None to switch it off".into()));
         }
-        self.concurrency.check()?;
-        self.tls.as_ref().map_or(Ok(()), Tls::check)
+        #[cfg(feature = "tls")]
+        self.tls.as_ref().map_or(Ok(()), crate::Tls::check)?;
+        self.concurrency.check()
+    }
+
+    pub(crate) fn has_tls(&self) -> bool {
+        cfg_select! {
+            feature = "tls" => self.tls.is_some(),
+            _ => false,
+        }
     }
 }

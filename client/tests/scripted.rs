@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use holdfast_client::proto::etcdserverpb::{PutResponse, RangeResponse, ResponseHeader, StatusResponse};
-use holdfast_client::{Channel, Client, Code, Connector, Error, ExecutionStatus, Login, Options, not_connected};
+use holdfast_client::{Channel, Client, Code, Connector, Error, ExecutionStatus, Options, not_connected};
 use prost::Message;
 use tonic::Status;
 
@@ -22,8 +22,6 @@ enum Reaction {
     Hang,
     /// Accepts the request and drops the connection.
     Break,
-    /// Like etcd 3.7 with authentication: rejects Status, and knows no method of Holdfast.
-    NeedsLogin,
 }
 
 /// Result of connecting to an endpoint.
@@ -122,9 +120,6 @@ async fn serve(
     path: String,
 ) -> Result<http::Response<tonic::body::Body>, Status> {
     let header = Some(ResponseHeader { member_id: endpoint.member, revision: 7, raft_term: 2, ..Default::default() });
-    if let (true, [Reaction::NeedsLogin]) = (path.ends_with("/Status"), &endpoint.acts[..]) {
-        return Ok(Status::invalid_argument("etcdserver: user name is empty").into_http());
-    }
     if path.ends_with("/Status") {
         return Ok(ok(&StatusResponse { header, leader: endpoint.leader, raft_term: 2, ..Default::default() }));
     }
@@ -138,7 +133,6 @@ async fn serve(
         Reaction::Answer if path.ends_with("/Put") => Ok(ok(&PutResponse { header, ..Default::default() })),
         Reaction::Answer => Ok(ok(&RangeResponse { header, ..Default::default() })),
         Reaction::Fail(code, text) => Ok(Status::new(*code, *text).into_http()),
-        Reaction::NeedsLogin => Ok(Status::unimplemented("unknown service").into_http()),
         Reaction::Hang => std::future::pending().await,
         Reaction::Break => Err(Status::unknown("transport error")),
     }
@@ -162,13 +156,6 @@ fn options() -> Options {
         read_attempt_timeout: Duration::from_millis(150),
         ..Options::default()
     }
-}
-
-#[tokio::test]
-async fn topology_is_unimplemented_on_an_etcd_whose_status_needs_a_login() {
-    let login = Some(Login { user: "root".to_owned(), password: "secret".to_owned() });
-    let (client, _) = ScriptedCluster::new().with("a", &[Reaction::NeedsLogin]).client(Options { login, ..options() });
-    assert_eq!(client.topology().await.expect_err("no Holdfast").code(), Some(Code::Unimplemented));
 }
 
 #[test]

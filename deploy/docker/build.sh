@@ -2,6 +2,7 @@
 # Builds the image: both programs, this machine's CA certificates, and busybox for a shell, `df` and `kubectl cp`.
 #
 #   BIN=target/dist/files/bin  the folder of the programs. If they are not static, their libraries are added
+#   BUSYBOX=                   a static busybox; default: this machine's, or Debian's for programs of another architecture
 #   IMAGE=holdfast:<version>   the name of the image
 #   ENGINE=                    docker, podman or buildah; default: the first that works
 #   ARCHIVE=                   also save the image into this file
@@ -15,25 +16,41 @@ certificates=/etc/ssl/certs/ca-certificates.crt
 engine=${ENGINE:-}
 for other in docker podman buildah; do [ -n "$engine" ] || ! "$other" info >/dev/null 2>&1 || engine=$other; done
 [ -n "$engine" ] || fail "start docker, or install podman or buildah"
-busybox=$(command -v busybox) || fail "install busybox-static"
-! ldd "$busybox" >/dev/null 2>&1 || fail "$busybox is not static: install busybox-static"
 [ -s "$certificates" ] || fail "$certificates is missing: install ca-certificates"
 for program in holdfast holdfastctl; do [ -x "$bin/$program" ] || fail "$bin/$program is missing: run make dist"; done
-image=${IMAGE:-holdfast:$("$bin/holdfastctl" version | sed -n 's/^holdfastctl version: //p')}
+
+architecture() { # <program>
+    if readelf --file-header "$1" | grep -q AArch64; then echo arm64; else echo amd64; fi
+}
 
 umask 022
-context=$(mktemp -d)
-trap 'rm -rf "$context"' EXIT
+context=$(mktemp -d) downloads=$(mktemp -d)
+trap 'rm -rf "$context" "$downloads"' EXIT
+arch=$(architecture "$bin/holdfast") busybox=${BUSYBOX:-} emulator=() strip=strip
+if [ "$arch" != "$(architecture /bin/sh)" ]; then
+    machine=$([ "$arch" = arm64 ] && echo aarch64 || echo x86_64)
+    emulator=("qemu-$machine") strip=$machine-linux-gnu-strip
+    if [ -z "$busybox" ]; then
+        (cd "$downloads" && apt-get download -qq "busybox-static:$arch" && dpkg-deb -x ./*.deb .) ||
+            fail "no busybox for $arch: run \`dpkg --add-architecture $arch && apt-get update\`, or set BUSYBOX"
+        busybox=$(find "$downloads" -type f -path '*/bin/busybox')
+    fi
+fi
+[ -n "$busybox" ] || busybox=$(command -v busybox) || fail "install busybox-static"
+! readelf --dynamic "$busybox" | grep -q NEEDED || fail "$busybox is not static: install busybox-static"
+[ "$(architecture "$busybox")" = "$arch" ] || fail "$busybox is not for $arch"
+image=${IMAGE:-holdfast:$("${emulator[@]}" "$bin/holdfastctl" version | sed -n 's/^holdfastctl version: //p')}
+
 root=$context/root
 mkdir -p "$root"/{bin,usr/bin,etc} "$context/state/holdfast"
 for program in holdfast holdfastctl; do
-    strip --strip-debug -o "$root/usr/bin/$program" "$bin/$program"
+    "$strip" --strip-debug -o "$root/usr/bin/$program" "$bin/$program"
     for library in $(ldd "$bin/$program" 2>/dev/null | grep -o '/[^ ]*'); do install -D "$library" "$root$library"; done
     # Without the cache, the loader finds no library outside its default folders, such as that of a newer GCC.
     ! ldd "$bin/$program" >/dev/null 2>&1 || install -m 644 /etc/ld.so.cache "$root/etc"
 done
 install "$busybox" "$root/bin/busybox"
-for applet in $("$busybox" --list | grep -vx busybox); do ln -s busybox "$root/bin/$applet"; done
+for applet in $("${emulator[@]}" "$busybox" --list | grep -vx busybox); do ln -s busybox "$root/bin/$applet"; done
 install -D -m 644 "$certificates" "$root$certificates"
 install -D -m 644 LICENSE "$root/usr/share/doc/holdfast/LICENSE"
 # `make dist` writes it. Other programs are not for distribution.
@@ -44,7 +61,7 @@ done
 echo 'holdfast:x:2379:2379::/var/lib/holdfast:/bin/sh' >"$root/etc/passwd"
 echo 'holdfast:x:2379:' >"$root/etc/group"
 
-"$engine" build --file deploy/docker/Dockerfile --tag "$image" "$context"
+"$engine" build --platform "linux/$arch" --file deploy/docker/Dockerfile --tag "$image" "$context"
 if [ -n "${ARCHIVE:-}" ]; then
     rm -f "$ARCHIVE"
     case $engine in

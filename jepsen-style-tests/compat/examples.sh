@@ -48,6 +48,7 @@ step "Go, with clientv3"
 if command -v go >/dev/null; then
     go build -C client/examples/go -o "$(realpath "$packages")/go/" ./...
     for name in "${tasks[@]}" idempotent_put; do run "$packages/go/$name"; done
+    PATH=$(realpath "$bin"):$PATH go test -C client/examples/go -count 1 ./failover | indent || fail "the test in Go"
 else
     skip "Go: go is not installed"
 fi
@@ -57,6 +58,9 @@ if command -v python3 >/dev/null; then
     install_aetcd
     for name in "${tasks[@]}"; do run "$packages/venv/bin/python" "client/examples/python/$name.py"; done
     check "$packages/venv/bin/python" client/examples/python/idempotent_put.py
+    "$packages/venv/bin/pip" install --quiet --disable-pip-version-check pytest
+    PATH=$(realpath "$bin"):$PATH "$packages/venv/bin/python" -B -m pytest --quiet -p no:cacheprovider \
+        client/examples/python/test_failover.py | indent || fail "the test in Python"
 else
     skip "Python: python3 is not installed"
 fi

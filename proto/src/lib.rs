@@ -26,10 +26,14 @@
 
 mod bytes_codec;
 #[doc(hidden)]
+pub mod endpoint;
+#[doc(hidden)]
 pub mod grpc_timeout;
+mod header;
 mod member_role;
 pub mod metadata;
 mod migration;
+#[cfg(feature = "pem")]
 #[doc(hidden)]
 pub mod pem;
 #[doc(hidden)]
@@ -43,17 +47,19 @@ mod restore_target;
 mod roles;
 #[doc(hidden)]
 pub mod status_text;
+#[cfg(feature = "text")]
 #[doc(hidden)]
 pub mod text;
 mod txn;
 
 #[doc(hidden)]
 pub use bytes_codec::BytesCodec;
+#[doc(hidden)]
+pub use header::HasHeader;
 pub use migration::{authorizes_while_fenced, is_fence_id, is_version_at_least};
 pub use roles::cluster_text;
-#[cfg(feature = "sizes")]
-pub use text::parse_size;
-pub use text::utc_text;
+#[cfg(feature = "text")]
+pub use text::{parse_size, utc_text};
 
 pub mod mvccpb {
     tonic::include_proto!("mvccpb");

@@ -1,8 +1,8 @@
-//! Finds the puts of a transaction that only Holdfast executes, and their responses.
+//! Finds the puts of a transaction that only Holdfast executes, and the responses of its operations.
 
 use crate::etcdserverpb::request_op::Request;
 use crate::etcdserverpb::response_op::Response;
-use crate::etcdserverpb::{PutRequest, PutResponse, TxnRequest, TxnResponse};
+use crate::etcdserverpb::{DeleteRangeResponse, PutRequest, PutResponse, TxnRequest, TxnResponse};
 
 impl PutRequest {
     /// Whether it has a field that etcd would skip.
@@ -38,5 +38,15 @@ impl TxnResponse {
     #[must_use]
     pub fn first_put(&self) -> PutResponse {
         PutResponse { header: self.header, ..self.puts().next().cloned().unwrap_or_default() }
+    }
+
+    /// The response of the first operation if that is a deletion, as if it had been sent alone.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_deletion(self) -> DeleteRangeResponse {
+        match self.responses.into_iter().next().and_then(|operation| operation.response) {
+            Some(Response::ResponseDeleteRange(deletion)) => DeleteRangeResponse { header: self.header, ..deletion },
+            _ => DeleteRangeResponse::default(),
+        }
     }
 }

@@ -3,8 +3,9 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
+use holdfast_admin::operator_hint;
 use holdfast_client::proto::reason::Cause;
-use holdfast_client::{Error, Reason, operator_hint};
+use holdfast_client::{Error, Reason};
 
 use crate::text::printable;
 

@@ -21,6 +21,7 @@ pub(crate) mod budget;
 mod exchange;
 mod hedge;
 pub(crate) mod idempotency;
+pub(crate) mod long_operation;
 mod overdue;
 pub(crate) mod priority;
 pub mod retry;
@@ -28,9 +29,8 @@ pub mod retry;
 use std::future::Future;
 use std::time::Duration;
 
-use holdfast_proto::etcdserverpb::{self as pb, ResponseHeader};
+pub(crate) use holdfast_proto::HasHeader;
 use holdfast_proto::metadata::{REPLAYED, REPLAYED_HEADER};
-use holdfast_proto::v1::{self, BackupStatusResponse, FindRevisionResponse, FinishUpgradeResponse, LastScrubResponse};
 use tonic::{Response, Status};
 
 use attempts::Call;
@@ -42,113 +42,38 @@ use crate::connection::endpoints::Target;
 use crate::retry::RequestKind;
 use crate::{Client, Error, rt};
 
-/// A response with a header, which names the member that sent it.
-pub(crate) trait HasHeader {
-    fn header(&self) -> Option<&ResponseHeader> {
-        None
-    }
-}
-
-macro_rules! answers {
-    ($($answer:ty),* $(,)?) => {
-        $(impl HasHeader for $answer {
-            fn header(&self) -> Option<&ResponseHeader> {
-                self.header.as_ref()
-            }
-        })*
-    };
-}
-
-answers!(
-    pb::RangeResponse,
-    pb::PutResponse,
-    pb::DeleteRangeResponse,
-    pb::TxnResponse,
-    pb::CompactionResponse,
-    pb::LeaseGrantResponse,
-    pb::LeaseRevokeResponse,
-    pb::LeaseTimeToLiveResponse,
-    pb::LeaseLeasesResponse,
-    pb::MemberAddResponse,
-    pb::MemberRemoveResponse,
-    pb::MemberUpdateResponse,
-    pb::MemberListResponse,
-    pb::MemberPromoteResponse,
-    pb::AlarmResponse,
-    pb::StatusResponse,
-    pb::DefragmentResponse,
-    pb::HashKvResponse,
-    pb::HashResponse,
-    pb::MoveLeaderResponse,
-    pb::AuthEnableResponse,
-    pb::AuthDisableResponse,
-    pb::AuthStatusResponse,
-    pb::AuthUserAddResponse,
-    pb::AuthUserGetResponse,
-    pb::AuthUserListResponse,
-    pb::AuthUserDeleteResponse,
-    pb::AuthUserChangePasswordResponse,
-    pb::AuthUserGrantRoleResponse,
-    pb::AuthUserRevokeRoleResponse,
-    pb::AuthRoleAddResponse,
-    pb::AuthRoleGetResponse,
-    pb::AuthRoleListResponse,
-    pb::AuthRoleDeleteResponse,
-    pb::AuthRoleGrantPermissionResponse,
-    pb::AuthRoleRevokePermissionResponse,
-    v1::DecommissionResponse,
-    FinishUpgradeResponse,
-    v1::RotateTokensResponse,
-    LastScrubResponse,
-    BackupStatusResponse,
-    FindRevisionResponse,
-    v1::EventsResponse,
-    v1::RecordEventResponse,
-    v1::SecurityResponse,
-    v1::TrafficResponse,
-    v1::InjectFaultResponse,
-    v1::ReplicationStatus,
-    v1::MigrationStatus,
-    v1::DescribeResponse,
-    v1::ListResponse,
-    v1::UsageResponse,
-    v1::HistoryResponse,
-    v1::DiffResponse,
-    v1::LocksResponse,
-    v1::ListLeasesResponse,
-    v1::LoadResponse,
-);
-
 /// Where a request goes, what repeating it would mean, and how long it may take.
+#[doc(hidden)]
 #[derive(Clone, Debug)]
-pub(crate) struct Route {
-    pub(crate) request_kind: RequestKind,
-    pub(crate) target: Target,
+pub struct Route {
+    pub request_kind: RequestKind,
+    pub target: Target,
     /// Overrides the client's `request_timeout`: defragmentation and scans can take much longer.
-    pub(crate) timeout: Option<Duration>,
+    pub timeout: Option<Duration>,
     /// Sent without a token. Tokens cannot be issued without a quorum, and such requests must still work.
-    pub(crate) is_anonymous: bool,
+    pub is_anonymous: bool,
     /// The method takes an idempotency key.
-    pub(crate) accepts_key: bool,
+    pub accepts_key: bool,
     /// The size of a write that takes a key.
-    pub(crate) request_bytes: usize,
+    pub request_bytes: usize,
     /// A write that may be repeated without a key, because a second execution has no effect.
-    pub(crate) is_idempotent: bool,
+    pub is_idempotent: bool,
     /// Reads one key, so a late response means a slow member and not a large result.
-    pub(crate) is_point_read: bool,
+    pub is_point_read: bool,
     /// Is expensive for a member, so only a lasting silence repeats it.
-    pub(crate) is_expensive: bool,
+    pub is_expensive: bool,
     /// If no member accepts the request, it fails after the client's `request_timeout`, also with a later deadline.
-    pub(crate) fails_early: bool,
+    pub fails_early: bool,
     /// A member answers from its own state.
-    pub(crate) is_serializable: bool,
-    pub(crate) max_staleness: Option<Duration>,
+    pub is_serializable: bool,
+    pub max_staleness: Option<Duration>,
     /// The caller has another way to get a result, so the request does not wait for an endpoint to recover.
-    pub(crate) has_fallback: bool,
+    pub has_fallback: bool,
 }
 
+#[doc(hidden)]
 impl Route {
-    pub(crate) fn read() -> Self {
+    pub fn read() -> Self {
         Self {
             request_kind: RequestKind::Read,
             target: Target::Any,
@@ -166,16 +91,16 @@ impl Route {
         }
     }
 
-    pub(crate) fn write() -> Self {
+    pub fn write() -> Self {
         Self { request_kind: RequestKind::Write, target: Target::Leader, ..Self::read() }
     }
 
-    pub(crate) fn at(request_kind: RequestKind, address: &str) -> Self {
+    pub fn at(request_kind: RequestKind, address: &str) -> Self {
         Self { request_kind, target: Target::At(address.to_owned()), ..Self::read() }
     }
 
     /// For a request on which a member may work for `timeout`.
-    pub(crate) fn expensive(self, timeout: Option<Duration>) -> Self {
+    pub fn expensive(self, timeout: Option<Duration>) -> Self {
         Self { timeout, is_expensive: true, fails_early: true, ..self }
     }
 
@@ -198,7 +123,8 @@ fn is_header_only<R>(response: &Response<R>) -> bool {
 
 impl Client {
     /// Sends `request`, and repeats it as `route` and the deadline allow.
-    pub(crate) async fn unary<Q, R, F>(
+    #[doc(hidden)]
+    pub async fn unary<Q, R, F>(
         &self,
         route: Route,
         request: Q,
@@ -233,7 +159,8 @@ impl Client {
     }
 
     /// Opens the response stream of a read. Tries one endpoint after the other.
-    pub(crate) async fn open_stream<S, F>(&self, target: &Target, send: impl Fn(Channel) -> F) -> Result<S, Error>
+    #[doc(hidden)]
+    pub async fn open_stream<S, F>(&self, target: &Target, send: impl Fn(Channel) -> F) -> Result<S, Error>
     where
         F: Future<Output = Result<Response<S>, Status>>,
     {

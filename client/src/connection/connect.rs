@@ -48,7 +48,7 @@ pub fn not_connected(reason: impl std::fmt::Display) -> Status {
 }
 
 /// The reason given to [`not_connected`], or the message of another connector.
-pub(crate) fn reason(status: &Status) -> &str {
+pub fn reason(status: &Status) -> &str {
     status.message().trim_start_matches(NO_CONNECTION).trim_start_matches(": ")
 }
 
@@ -99,6 +99,7 @@ impl Connector for TcpConnector {
                 // 1024 of them.
                 .http2_max_local_error_reset_streams(None);
             let connected = match endpoint.uri().scheme_str() {
+                #[cfg(feature = "tls")]
                 Some("https") => {
                     let tls = options.tls.unwrap_or_default();
                     let connect = move |uri| dial::connect_tls(uri, socket.clone(), tls.clone());
@@ -131,7 +132,7 @@ fn with_detail<B>(mut response: http::Response<B>) -> http::Response<B> {
 
 /// An address as a URL. Like etcd's tools, accepts `host:port`.
 #[must_use]
-pub(crate) fn url_of(address: &str) -> String {
+pub fn url_of(address: &str) -> String {
     if address.contains("://") { address.to_owned() } else { format!("http://{address}") }
 }
 
@@ -142,9 +143,12 @@ fn unix_socket_path(address: &str) -> Option<&str> {
 /// The URL of the requests to `address`. With TLS options, nothing crosses the network in plain text.
 pub(crate) fn url_for(address: &str, options: &Options) -> Result<String, String> {
     match address.split_once("://") {
+        Some((scheme, _)) if !cfg!(feature = "tls") && scheme.ends_with(['s', 'S']) => {
+            Err(format!("endpoint needs TLS: {address}; turn on the Cargo feature `tls` of holdfast-client"))
+        }
         Some(("unix", _)) => Ok("http://localhost".to_owned()),
         Some(("unixs", _)) => Ok("https://localhost".to_owned()),
-        _ if options.tls.is_none() => Ok(url_of(address)),
+        _ if !options.has_tls() => Ok(url_of(address)),
         None => Ok(format!("https://{address}")),
         Some((scheme, _)) if scheme.eq_ignore_ascii_case("https") => Ok(address.to_owned()),
         Some(_) => {

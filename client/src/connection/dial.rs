@@ -15,12 +15,9 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
-
-use crate::Tls;
 
 const HTTP_PORT: u16 = 80;
+#[cfg(feature = "tls")]
 const HTTPS_PORT: u16 = 443;
 /// The HTTP/2 connection preface (RFC 9113, 3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -45,16 +42,17 @@ pub(crate) async fn connect(uri: Uri, socket: Option<PathBuf>) -> io::Result<Con
 }
 
 /// Like [`connect`], with TLS; the server's certificate must match the host.
+#[cfg(feature = "tls")]
 pub(crate) async fn connect_tls(
     uri: Uri,
     socket: Option<PathBuf>,
-    tls: Tls,
-) -> io::Result<Connection<TlsStream<Box<dyn Stream>>>> {
+    tls: crate::Tls,
+) -> io::Result<Connection<tokio_rustls::client::TlsStream<Box<dyn Stream>>>> {
     let host = host_of(&uri);
     let name = tls.name_at(host).map_err(io::Error::other)?;
     let config = tls.config().map_err(io::Error::other)?;
     let stream = open(host, uri.port_u16().unwrap_or(HTTPS_PORT), socket).await?;
-    let stream = TlsConnector::from(config).connect(name, stream).await.map_err(explain_tls_error)?;
+    let stream = tokio_rustls::TlsConnector::from(config).connect(name, stream).await.map_err(explain_tls_error)?;
     Ok(TokioIo::new(PrefacedStream::new(stream).await?))
 }
 
@@ -72,6 +70,7 @@ async fn open(host: &str, port: u16, socket: Option<PathBuf>) -> io::Result<Box<
 }
 
 /// Replaces rustls' "corrupt message" error of a handshake with a server that does not speak TLS.
+#[cfg(feature = "tls")]
 fn explain_tls_error(error: io::Error) -> io::Error {
     let is_no_tls = error
         .get_ref()

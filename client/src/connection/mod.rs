@@ -25,5 +25,7 @@ pub(crate) mod endpoints;
 pub(crate) mod leader_search;
 mod primary_search;
 pub(crate) mod silence;
+#[cfg(feature = "tls")]
 pub(crate) mod tls;
+#[cfg(feature = "tls")]
 mod trust;

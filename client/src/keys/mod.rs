@@ -5,6 +5,7 @@
 //! and writes go through `call`, which decides about retries. `watch` keeps a stream of its own, and resumes it without
 //! gaps or duplicates. `entry`, `counter`, `update` and `live_copy` are built on these.
 
+pub(crate) mod archive;
 pub(crate) mod counter;
 pub(crate) mod entry;
 pub(crate) mod expiring;

@@ -8,8 +8,8 @@ use holdfast_proto::v1::backup_update::Update;
 use holdfast_proto::v1::{BackupProgress, ReadArchivedKeysRequest, RestoreTarget};
 use tonic::Code;
 
-use crate::admin::archive::explain;
-use crate::admin::long_operation::interrupted;
+use crate::call::long_operation::interrupted;
+use crate::keys::archive::explain;
 use crate::{Client, Error, Get};
 
 /// The result of [`Get::at`].

@@ -22,7 +22,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
 }
 
 /// Turns `key` into the range of all keys with this prefix. An empty prefix covers all keys.
-pub(crate) fn make_prefix(key: &mut Bytes, end: &mut Bytes) {
+pub fn make_prefix(key: &mut Bytes, end: &mut Bytes) {
     *end = prefix_end(key);
     first_key_for_empty(key);
 }

@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use serde::Serialize;
 
 use crate::bench::args::Args;
-use crate::bench::dataset::BenchWorkload::{self, FirstPage, Get, Mixed, Put, SerializableGet};
+use crate::bench::dataset::BenchWorkload::{self, Add, FirstPage, Get, Mixed, Put, SerializableGet};
 use crate::bench::error::BenchError;
 use crate::bench::report::Figure::{self, CpuPerRequest, CpuShare, P50, P99, Rate, Rss, RssAfterwards, Trips};
 use crate::bench::watchers::PUTS_PER_SECOND;
@@ -116,6 +116,8 @@ const ROWS: &[CaseRow] = &[
     CaseRow { name: "first-page", load: LoadKind::Requests(FirstPage), clients: &[8], ..WORKLOADS },
     CaseRow { name: "watch", load: LoadKind::Watch, clients: &[500], figures: &[P50, P99, CpuShare], ..WORKLOADS },
     CaseRow { name: "many-puts", load: LoadKind::Requests(Put), clients: &[4000], warm_up_ms: 1000, ..WORKLOADS },
+    CaseRow { name: "few-puts", load: LoadKind::Requests(Put), clients: &[16], ..WORKLOADS },
+    CaseRow { name: "counter", load: LoadKind::Requests(Add), clients: &[16], ..WORKLOADS },
     CaseRow { name: "one-put", load: LoadKind::Requests(Put), ..ONE_CLIENT },
     CaseRow { name: "one-get", load: LoadKind::Requests(Get), ..ONE_CLIENT },
     CaseRow {
@@ -271,7 +273,7 @@ pub(super) mod tests {
     #[test]
     fn default_plan_has_all_cases() {
         let count = |suite| plan(suite, "").expect("a plan").cases.len();
-        assert_eq!([Suite::Rates, Suite::Zones, Suite::Workloads].map(count), [4 * 4 * 2, 2 * 3 * 2 * 2, 7]);
+        assert_eq!([Suite::Rates, Suite::Zones, Suite::Workloads].map(count), [4 * 4 * 2, 2 * 3 * 2 * 2, 9]);
     }
 
     #[test]

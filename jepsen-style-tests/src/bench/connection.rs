@@ -31,6 +31,9 @@ pub struct Caller {
     streams: SendRequest<Bytes>,
     pub put: Uri,
     pub range: Uri,
+    pub txn: Uri,
+    /// `None` once the server has shown that it lacks this method.
+    pub extended_txn: Option<Uri>,
     pub watch: Uri,
 }
 
@@ -51,7 +54,9 @@ pub async fn connect(url: &str) -> Result<(Caller, Connection), BenchError> {
         let mut settings = h2::client::Builder::new();
         settings.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES).enable_push(false);
         let (streams, connection) = settings.handshake(socket).await?;
-        let caller = Caller { streams, put: uri("KV/Put")?, range: uri("KV/Range")?, watch: uri("Watch/Watch")? };
+        let extended_txn = Some(format!("{url}/holdfast.v1.GuardedKv/ExtendedTxn").parse()?);
+        let (put, range, txn, watch) = (uri("KV/Put")?, uri("KV/Range")?, uri("KV/Txn")?, uri("Watch/Watch")?);
+        let caller = Caller { streams, put, range, txn, extended_txn, watch };
         Ok::<_, Box<dyn std::error::Error>>((caller, connection))
     };
     let connected = timeout(CALL_LIMIT, connecting).await.unwrap_or_else(|elapsed| Err(elapsed.into()));

@@ -32,6 +32,8 @@ pub enum BenchWorkload {
     Mixed,
     /// The first page of a list from a random key on, with the count. The null server cannot answer it.
     FirstPage,
+    /// All clients add to one counter.
+    Add,
 }
 
 impl fmt::Display for BenchWorkload {
@@ -42,6 +44,7 @@ impl fmt::Display for BenchWorkload {
             Self::SerializableGet => "serializable get",
             Self::Mixed => "mixed (80 % linearizable get, 20 % put)",
             Self::FirstPage => "first page",
+            Self::Add => "addition to one counter",
         })
     }
 }
@@ -72,6 +75,7 @@ pub struct Dataset {
 
 pub enum BenchRequest {
     Put(PutRequest),
+    Add,
     Get(RangeRequest),
     /// With the number of its first key.
     Page(RangeRequest, usize),
@@ -155,6 +159,7 @@ impl Requests {
             BenchWorkload::Mixed if self.rng.random_ratio(MIXED_PUT_PERCENT, 100) => self.put(key),
             BenchWorkload::Mixed => get(key, Consistency::Linearizable),
             BenchWorkload::FirstPage => BenchRequest::Page(self.dataset.page(at, PAGE_KEYS), at),
+            BenchWorkload::Add => BenchRequest::Add,
         }
     }
 
@@ -196,6 +201,7 @@ mod tests {
         let drawn = (0..1000).map(|_| match requests.draw() {
             BenchRequest::Put(put) => (put.key, put.value),
             BenchRequest::Get(get) | BenchRequest::Page(get, _) => (get.key, Bytes::new()),
+            BenchRequest::Add => Default::default(),
         });
         drawn.collect()
     }

@@ -28,6 +28,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use crate::bench::connection::{self, Caller, Connection};
+use crate::bench::counter;
 use crate::bench::dataset::{BenchRequest, ClosedLoop, Dataset, Requests};
 use crate::bench::error::BenchError;
 use crate::bench::host::proc_stat::{self, ThreadTimes};
@@ -258,7 +259,7 @@ async fn drive(
     let mut tally = ClientMeasurements::default();
     while clock.phase() != Phase::Over {
         let request = requests.draw();
-        let is_put = matches!(request, BenchRequest::Put(_));
+        let is_put = matches!(request, BenchRequest::Put(_) | BenchRequest::Add);
         let begun = Instant::now();
         let metadata = session.as_ref().map(|session| key_metadata(session, tally.acknowledged_puts + 1));
         let answer = send_request(&mut caller, request, metadata.unwrap_or_default(), requests.dataset()).await;
@@ -331,6 +332,7 @@ async fn send_request(
                 _ => Err(RequestError::WrongAnswer("a put without a revision".to_owned())),
             }
         }
+        BenchRequest::Add => Ok(counter::add(caller).await?),
         BenchRequest::Get(get) => {
             let answer: RangeResponse = caller.call(caller.range.clone(), metadata, &get).await?;
             let key = get.key;

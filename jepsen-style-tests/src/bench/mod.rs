@@ -35,6 +35,7 @@ mod args;
 mod cases;
 mod cluster;
 mod connection;
+mod counter;
 mod dataset;
 mod error;
 mod host;

@@ -9,9 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::{ValueEnum, value_parser};
+use holdfast_admin::ScrubPace;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::ScrubResult;
 use holdfast_client::proto::v1::scrubbed_member::Result as MemberResult;
-use holdfast_client::{Client, Put, ScrubPace};
+use holdfast_client::{Client, Put};
 use serde::Serialize;
 
 use super::args::BenchSetup;

@@ -19,6 +19,7 @@ use crate::report::Violation;
 
 /// Longer than a run, so that a lease ends only when its key is put again.
 const TTL_S: i64 = 86_400;
+const FINAL_ATTEMPTS: usize = 20;
 
 #[derive(Default)]
 pub struct Counter {
@@ -31,6 +32,7 @@ struct Tally {
     possible: i64,
     /// Of the acknowledged ones.
     sums: BTreeSet<i64>,
+    counts: OperationCounts,
 }
 
 impl Workload for Counter {
@@ -50,14 +52,18 @@ impl Workload for Counter {
     fn final_reads(&self, context: &WorkloadContext) -> BoxFuture<'static, ()> {
         let (mut client, tally) = (Client::new(context, context.clients), Arc::clone(&self.tally));
         Box::pin(async move {
-            // Both in the last cluster, because a migration turns the lease of a put into an ordinary one.
-            let (Some(id), Some(_)) = (add(&mut client, &tally).await, add(&mut client, &tally).await) else { return };
-            let mut leases = LeaseClient::new(client.random_channel());
-            let left = await_response(leases.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false })).await;
-            if left.ok().is_some_and(|lease| lease.ttl >= 0) {
-                client
-                    .context()
-                    .report_bad_response(&format!("lease {id:x} has outlived the put that replaced its key"));
+            for _ in 0..FINAL_ATTEMPTS {
+                match is_replaced_lease_gone(&mut client, &tally).await {
+                    Some(true) => return,
+                    Some(false) => {
+                        return client.context().report_bad_response("a lease has outlived its key's next put");
+                    }
+                    None => client.context().pause_randomly().await,
+                }
+            }
+            // A cluster that has never added, such as one before its cut-over, lacks the feature.
+            if tally.lock().counts.ok > 0 {
+                client.context().report_bad_response("the healed cluster accepts no addition");
             }
         })
     }
@@ -67,15 +73,24 @@ impl Workload for Counter {
     }
 
     fn operation_counts(&self) -> OperationCounts {
-        OperationCounts::default()
+        self.tally.lock().counts
     }
+}
+
+/// Makes both puts itself, because a migration turns the lease of an earlier put into an ordinary one. `None` if a call
+/// has failed.
+async fn is_replaced_lease_gone(client: &mut Client, tally: &Mutex<Tally>) -> Option<bool> {
+    let id = add(client, tally).await?;
+    add(client, tally).await?;
+    let mut leases = LeaseClient::new(client.random_channel());
+    Some(await_response(leases.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false })).await.ok()?.ttl < 0)
 }
 
 /// Returns the new lease, if the transaction was acknowledged.
 async fn add(client: &mut Client, tally: &Mutex<Tally>) -> Option<i64> {
     let puts = [
         PutRequest { key: "counter/sum".into(), add: Some(1), ..PutRequest::default() },
-        PutRequest { key: "counter/expiring".into(), ttl: TTL_S, prev_kv: true, ..PutRequest::default() },
+        PutRequest { key: "counter/expiring".into(), ttl: TTL_S, ..PutRequest::default() },
     ];
     let success = puts.map(|put| RequestOp { request: Some(Request::RequestPut(put)) }).to_vec();
     let request = GuardedTxnRequest { guard: None, txn: Some(TxnRequest { success, ..TxnRequest::default() }) };
@@ -92,14 +107,19 @@ async fn add(client: &mut Client, tally: &Mutex<Tally>) -> Option<i64> {
             }
             return response.puts().last().map(|put| put.lease);
         }
-        CallResult::Failed(_) => tally.lock().possible -= 1,
-        CallResult::Unknown(_) | CallResult::Unexpected(_) => {}
+        CallResult::Failed(_) => {
+            let mut tally = tally.lock();
+            tally.possible -= 1;
+            tally.counts.failed += 1;
+        }
+        CallResult::Unknown(_) | CallResult::Unexpected(_) => tally.lock().counts.unknown += 1,
     }
     None
 }
 
 impl Tally {
     fn record(&mut self, response: &TxnResponse, highest_before: i64) -> Result<(), String> {
+        self.counts.ok += 1;
         let sum = response.first_put().sum();
         if sum <= highest_before || !self.sums.insert(sum) {
             return Err(format!("an addition is lost: the sum {sum} was returned after {highest_before}, or twice"));

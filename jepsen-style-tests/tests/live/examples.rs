@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use holdfast_client::{Access, PermittedKeys};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, PermittedKeys};
 use holdfast_jepsen::testbed::process::command;
 
 use crate::cluster::{addresses, start_holdfast, start_with_tls};
 
 /// The examples whose only argument is the endpoints, and a part of their output.
-const SIMPLE: [(&str, &str); 9] = [
-    ("scheduler", "2 jobs done"),
+const SIMPLE: [(&str, &str); 8] = [
     ("put_get", "deleted 2 keys"),
     ("transaction", "ann has 70, bob has 30"),
     ("watch_prefix", "local copy: config/size = large\nat most"),

@@ -1,6 +1,8 @@
 //! Keys over plain HTTP, at a member and through the agent.
 
-use holdfast_client::{Access, PermittedKeys, Put};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, PermittedKeys};
+use holdfast_client::Put;
 use holdfast_jepsen::testbed::process::{AgentProcess, holdfast_bin};
 use reqwest::Response;
 use serde_json::{Value, json};

@@ -1,5 +1,6 @@
 //! Keys, transactions, members and maintenance: the basic calls.
 
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::etcdserverpb::response_op::Response;
 use holdfast_client::{Client, Code, Compare, Delete, Error, Get, Options, Order, Put, SortBy, Txn};
 

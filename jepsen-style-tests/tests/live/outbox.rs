@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Switch, Tenant};
 use holdfast_client::outbox::{Outbox, OutboxOptions, OutboxStats};
-use holdfast_client::{Channel, Client, Connector, Delete, Options, Put, Switch, TcpConnector, Tenant, Txn};
+use holdfast_client::{Channel, Client, Connector, Delete, Options, Put, TcpConnector, Txn};
 use holdfast_jepsen::testbed::process::ProcessCluster;
 use tonic::Status;
 use tower::ServiceExt;

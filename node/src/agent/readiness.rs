@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, WeakShared};
+use holdfast_admin::prelude::*;
 use holdfast_client::Client;
 use parking_lot::Mutex;
 

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
+use holdfast_proto::text::yaml::{self, Dialect, Node};
 use serde_json::Value;
 
 use super::ConfigError;
 use super::compat_mode::CompatMode;
 use super::etcd_flags::{FlagLookup, look_up_flag};
 use super::table::{FlagKind, nearest_name};
-use super::yaml::{self, Node};
 
 /// etcd's files have the TLS settings in two sections.
 const CLIENT_SECTION: &str = "client-transport-security";
@@ -44,7 +44,8 @@ pub struct FileSettings {
 /// Reads the settings of a file, as text.
 pub fn read(compat_mode: CompatMode, path: &Path, contents: &str) -> Result<FileSettings, ConfigError> {
     let reader = ConfigReader { compat_mode, path };
-    let entries = match yaml::parse(contents, compat_mode).map_err(|detail| reader.invalid_file(detail))? {
+    let dialect = if compat_mode == CompatMode::Etcd { Dialect::Etcd } else { Dialect::Strict };
+    let entries = match yaml::parse(contents, dialect).map_err(|detail| reader.invalid_file(detail))? {
         Node::Empty => Vec::new(),
         Node::Map(entries) => entries,
         _ => return Err(reader.invalid_file("expected keys and values, one a line, like `name: n1`".to_owned())),

@@ -34,7 +34,6 @@ mod table;
 mod tls;
 mod urls;
 mod values;
-mod yaml;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -5,6 +5,7 @@
 
 use axum::response::{IntoResponse, Response};
 use holdfast_proto::metadata::{DETAIL, PRIMARY, RETRY_AFTER_MS};
+use holdfast_proto::reason::Reason;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde_json::json;
 use tonic::{Code, Status};
@@ -15,6 +16,7 @@ use super::json::JsonError;
 pub struct HttpError {
     pub code: Code,
     pub message: String,
+    pub reason: Option<Reason>,
     status: StatusCode,
     detail: Option<String>,
     retry_after_s: Option<u64>,
@@ -27,6 +29,7 @@ impl HttpError {
         Self {
             code,
             message: message.into(),
+            reason: None,
             status: http_status(code),
             detail: None,
             retry_after_s: None,
@@ -83,6 +86,7 @@ impl From<Status> for HttpError {
     fn from(status: Status) -> Self {
         let retry_after_ms = status.metadata().get(RETRY_AFTER_MS).and_then(|ms| ms.to_str().ok()?.parse().ok());
         Self {
+            reason: Reason::of(&status),
             detail: status.metadata().get(DETAIL).and_then(|detail| detail.to_str().ok()).map(str::to_owned),
             retry_after_s: retry_after_ms.map(|ms: u64| ms.div_ceil(1000)),
             primary: status.metadata().as_ref().get(PRIMARY).cloned(),

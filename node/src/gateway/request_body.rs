@@ -42,12 +42,12 @@ impl BodyLimits {
         }
         let limit = self.message_bytes_max;
         let text = format!("grpc: received message larger than max ({length} vs. {limit})");
-        Err(HttpError::new(Code::ResourceExhausted, text))
+        Err(tonic::Status::resource_exhausted(text).into())
     }
 
     fn too_long(self) -> HttpError {
         let text = format!("holdfast: request too large: more than {} bytes of JSON", self.text_bytes_max());
-        HttpError::new(Code::ResourceExhausted, text)
+        tonic::Status::resource_exhausted(text).into()
     }
 }
 

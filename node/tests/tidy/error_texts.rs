@@ -5,8 +5,15 @@ use crate::importers::is_inside;
 use crate::lexer::{LITERAL, Token};
 use crate::source::Source;
 
-const FOLDERS: [&str; 6] =
-    ["node/src/", "node/crates/", "client/src/", "client/agent/src/", "client/ctl/src/", "proto/src/"];
+const FOLDERS: [&str; 7] = [
+    "node/src/",
+    "node/crates/",
+    "client/src/",
+    "client/admin/src/",
+    "client/agent/src/",
+    "client/ctl/src/",
+    "proto/src/",
+];
 /// Produces the texts, and recognizes them.
 const TABLES: &str = "proto/src/reason/";
 

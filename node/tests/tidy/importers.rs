@@ -19,7 +19,7 @@ const RULES: [Rule; 17] = [
         why: "openraft's interface changes between versions: an upgrade may affect only raft/ and rt/",
     },
     Rule {
-        paths: &["holdfast_client", "holdfast_agent"],
+        paths: &["holdfast_client", "holdfast_admin", "holdfast_agent"],
         allowed: &["agent/"],
         why: "if a member used its own client, tests could not separate their errors",
     },
@@ -144,7 +144,7 @@ const RULES: [Rule; 17] = [
         why: "authentication code is in one place, where it can be reviewed as a whole",
     },
     Rule {
-        paths: &["clap", "serde_saphyr"],
+        paths: &["clap"],
         allowed: &["config/", "cli/"],
         why: "only the top layer parses settings; the other layers get typed values",
     },

@@ -46,7 +46,15 @@ pub fn names(source: &Source) -> Vec<Finding> {
 
 /// Whether panics are banned in the file: test code may panic, released code may not.
 fn ships(source: &Source) -> bool {
-    let folders = ["node/src/", "node/crates/", "client/src/", "client/agent/src/", "client/ctl/src/", "proto/src/"];
+    let folders = [
+        "node/src/",
+        "node/crates/",
+        "client/src/",
+        "client/admin/src/",
+        "client/agent/src/",
+        "client/ctl/src/",
+        "proto/src/",
+    ];
     folders.iter().any(|folder| source.path.starts_with(folder))
 }
 

@@ -14,20 +14,22 @@ struct Crate {
     why: &'static str,
 }
 
-const OURS: [&str; 9] = [
+const OURS: [&str; 11] = [
     "holdfast_proto",
     "holdfast_backup",
     "holdfast_base",
     "holdfast_store",
     "holdfast_node",
     "holdfast_client",
+    "holdfast_admin",
+    "holdfast_testing",
     "holdfast_agent",
     "holdfast_ctl",
     "holdfast_jepsen",
 ];
 
 /// A crate inside the folder of another one comes before it.
-const CRATES: [Crate; 9] = [
+const CRATES: [Crate; 11] = [
     Crate { folder: "proto/", knows: &["holdfast_proto"], why: "the protocol must not depend on its users" },
     Crate {
         folder: "node/crates/backup/",
@@ -46,7 +48,7 @@ const CRATES: [Crate; 9] = [
     },
     Crate {
         folder: "node/",
-        // `importers.rs` allows the last two only in the folder of the agent.
+        // `importers.rs` allows the last three only in the folder of the agent.
         knows: &[
             "holdfast_proto",
             "holdfast_backup",
@@ -54,9 +56,20 @@ const CRATES: [Crate; 9] = [
             "holdfast_store",
             "holdfast_node",
             "holdfast_client",
+            "holdfast_admin",
             "holdfast_agent",
         ],
         why: "the server must not depend on the programs that use or test it",
+    },
+    Crate {
+        folder: "client/admin/",
+        knows: &["holdfast_proto", "holdfast_client", "holdfast_admin"],
+        why: "tools of operators must not have to compile the server",
+    },
+    Crate {
+        folder: "client/testing/",
+        knows: &["holdfast_client", "holdfast_testing"],
+        why: "tests of applications run an installed server, and must not have to compile one",
     },
     Crate {
         folder: "client/agent/",
@@ -65,7 +78,7 @@ const CRATES: [Crate; 9] = [
     },
     Crate {
         folder: "client/ctl/",
-        knows: &["holdfast_proto", "holdfast_backup", "holdfast_client", "holdfast_ctl"],
+        knows: &["holdfast_proto", "holdfast_backup", "holdfast_client", "holdfast_admin", "holdfast_ctl"],
         why: "the command line must reach a cluster only as applications can",
     },
     Crate {

@@ -3,19 +3,19 @@
 //! The server and `holdfastctl` share them. What a `*_text` function writes, its `parse_*` function reads. An error is
 //! a message for people.
 
-mod endpoint;
-#[cfg(all(test, feature = "sizes"))]
+mod restore_target;
+#[cfg(test)]
 mod tests;
 mod time;
+pub mod yaml;
 
 use std::io::Read;
 use std::time::Duration;
 
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
-pub use self::endpoint::{Endpoint, Transport, parse_endpoint};
-pub(crate) use self::time::parse_past_time_at;
 pub use self::time::{TimeError, exact_utc_text, parse_past_time, parse_time, utc_text};
+pub use crate::endpoint::{Endpoint, Transport, parse_endpoint};
 
 /// Go's limit, about 292 years. Adding it to an `Instant` cannot overflow.
 const DURATION_MAX: Duration = Duration::from_nanos(i64::MAX.unsigned_abs());
@@ -41,6 +41,12 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         Some(_) => Err(format!("{text:?} is too long: at most 292 years")),
         None => Err(format!("{text:?} is not a duration; write a number and a unit, such as 500ms, 10s, 1h30m or 7d")),
     }
+}
+
+/// Like [`parse_duration`], but a number without a unit is seconds, as in etcd's TTLs.
+pub fn parse_seconds_or_duration(text: &str) -> Result<Duration, String> {
+    let unit = if text.trim().parse::<u64>().is_ok() { "s" } else { "" };
+    parse_duration(&format!("{}{unit}", text.trim()))
 }
 
 /// Each is a number and what follows it.
@@ -74,7 +80,6 @@ pub fn duration_text(duration: Duration) -> String {
 }
 
 /// Parses `4096`, `1.5GB`, `64MiB`, `8Gi` as bytes. `kB` and `k` are 1,000, `KiB` and `Ki` 1,024.
-#[cfg(feature = "sizes")]
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let trimmed = text.trim();
     let without_bytes = trimmed.trim_end_matches(['B', 'b', ' ']);
@@ -95,7 +100,6 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
 }
 
 /// Exact, and one word, in the largest unit that divides it: `64MiB`, `10MB`, `4097`.
-#[cfg(feature = "sizes")]
 pub fn size_text(bytes: u64) -> String {
     use bytesize::{GB, GIB, KB, KIB, MB, MIB, TB, TIB};
     let units =

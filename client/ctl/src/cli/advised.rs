@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-const FOLDERS: [&str; 5] = ["proto/src", "node/src", "node/crates", "client/src", "client/ctl/src"];
+const FOLDERS: [&str; 6] = ["proto/src", "node/src", "node/crates", "client/src", "client/admin/src", "client/ctl/src"];
 /// Takes the place of what an operator or a message fills in.
 pub(crate) const VALUE: &str = "1";
 

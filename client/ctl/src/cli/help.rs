@@ -124,6 +124,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
             "export app/ app.jsonl",
             "export app/ app.jsonl --resume --rate 1MiB",
             "export app/ --at 5m",
+            "import config.yaml --prefix config/ --prune --dry-run",
             "import app.jsonl",
             "import app.jsonl --to-prefix staging/app/ --overwrite --dry-run",
             "replication status",

@@ -19,6 +19,7 @@ pub(crate) mod json;
 pub(crate) mod keys;
 pub(crate) mod replication;
 mod table;
+pub(crate) mod value_diff;
 
 use std::io::Write;
 

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::TopologyResponse;
 use holdfast_client::{Client, Options};
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::etcdserverpb::{Member, MemberListResponse};
 use holdfast_client::proto::v1::MemberRole;
 use holdfast_client::{Client, Error};

@@ -54,7 +54,8 @@ const SHARED_FAILURE_AGE_MAX: Duration = Duration::from_millis(100);
 
 /// Which endpoint a request goes to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Target {
+#[doc(hidden)]
+pub enum Target {
     Leader,
     Any,
     Zone(String),

@@ -11,9 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture, join, join3};
+use holdfast_admin::LostWritesEvent;
+use holdfast_admin::prelude::*;
 use holdfast_base::env::CrashPolicy;
 use holdfast_base::rt;
-use holdfast_client::{Client as ApiClient, Error, Login, LostWritesEvent};
+use holdfast_client::{Client as ApiClient, Error, Login};
 use holdfast_proto::v1::lost_write::Kind;
 use holdfast_proto::v1::promote_request::Force;
 use holdfast_proto::v1::replication_status::Role;

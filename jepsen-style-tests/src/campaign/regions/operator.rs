@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_admin::Switchover;
+use holdfast_admin::prelude::*;
 use holdfast_base::rt;
-use holdfast_client::{Client, Login, Switchover};
+use holdfast_client::{Client, Login};
 use holdfast_proto::v1::ReplicationStatus;
 use holdfast_proto::v1::replication_status::Role;
 use madsim::rand::{Rng as _, thread_rng};

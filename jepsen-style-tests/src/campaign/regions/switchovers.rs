@@ -10,8 +10,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{join_all, join4};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, Limit, PermittedKeys, Tenant};
 use holdfast_base::rt;
-use holdfast_client::{Access, Limit, PermittedKeys, Tenant};
 use madsim::rand::{Rng as _, thread_rng};
 
 use super::operator::Operator;

@@ -232,6 +232,11 @@ impl ProcessCluster {
         self.nodes[index].data_dir = data_dir;
     }
 
+    /// From the next start on.
+    pub fn set_program(&mut self, index: NodeIndex, program: PathBuf) {
+        self.nodes[index].program = Some(program);
+    }
+
     /// Has all data and logs. A temporary one is removed when the cluster is dropped.
     pub fn folder(&self) -> &Path {
         &self.folder

@@ -5,7 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use holdfast_client::JoinAs;
+use holdfast_admin::JoinAs;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::etcdserverpb::{AlarmType, Member};
 
 use super::cluster::ProcessCluster;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::etcdserverpb::StatusResponse;
 
 use super::cluster::ProcessCluster;

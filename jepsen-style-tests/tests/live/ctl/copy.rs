@@ -5,6 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use holdfast_admin::OtherKeys;
+use holdfast_admin::prelude::*;
 use holdfast_client::{Client, Put, Txn};
 use holdfast_jepsen::testbed::process::{ProcessCluster, command, holdfastctl_bin};
 
@@ -277,4 +279,49 @@ async fn invalid_file_changes_nothing_and_filtered_file_is_imported() {
     fixture.run_with_input("import", twice, 10, "! d/k  (exists with another value)\n1 key created");
     let large = format!("{{\"key\":\"e\",\"value\":\"1\"}}\n{{\"key\":\"f\",\"value\":\"{}\"}}", "x".repeat(1_600_000));
     fixture.run_with_input("import", &large, 10, "! f  (too large for a transaction; use `put`)\n1 key created");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn configuration_of_the_most_keys_is_loaded_and_pruned_in_one_revision() {
+    let Some(fixture) = Fixture::start().await else { return };
+    let client = &fixture.client;
+    let file = |keys: std::ops::Range<u32>| keys.map(|number| format!("k{number}=v\n")).collect::<String>();
+    let load = "import --format env --prefix c/ --command-timeout 60s";
+    fixture.run_with_input(
+        load,
+        &file(0..10_000),
+        0,
+        "10000 keys created, 0 overwritten, 0 deleted, 0 equal, at revision 2",
+    );
+    client.put("c/leased", "v").ttl(600).await.expect("written");
+    client.put("c2", "v").await.expect("written");
+
+    let changed = file(3..9_999) + "k2=new\n";
+    fixture.run_with_input(load, &changed, 10, "~ c/k2\n0 keys to create, 1 to overwrite");
+    let dry_run = "- c/k1\n    -v\n~ c/k2\n    -v\n    +new\n- c/k9999\n";
+    fixture.run_with_input(&format!("{load} --prune --dry-run"), &changed, 0, dry_run);
+    let totals = "1 overwritten, 3 deleted, 9996 equal, at revision 5.\n1 key with a lease not pruned";
+    fixture.run_with_input(&format!("{load} --prune"), &changed, 0, totals);
+    fixture.run_with_input(&format!("{load} --prune"), &changed, 0, "0 deleted, 9997 equal, at revision 5");
+    assert_eq!(client.get("c").prefix().count_only().await.expect("read").count, 9_999);
+
+    fixture.run_with_input(&format!("{load} --prune"), "", 3, "no keys");
+    fixture.run_with_input(load, &format!("large={}", "v".repeat(2_000_000)), 128, "do not fit into one transaction");
+    fixture.run("import app.yaml --prefix c --prune", 128, "lacks a separator");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plan_of_a_configuration_notices_a_put_and_undoes_a_deletion() {
+    let Some(Fixture { client, cluster: _cluster, .. }) = Fixture::start().await else { return };
+    let values = ["equal", "new"].map(|name| (name.to_owned(), "v".to_owned())).into();
+    client.put("c/equal", "v").await.expect("written");
+    let plan = client.plan_sync(b"c/", &values, OtherKeys::Prune).await.expect("compared");
+    client.put("c/other", "v").await.expect("written");
+    assert_eq!(client.apply_sync(&plan).await.expect("answered"), None);
+
+    let plan = client.plan_sync(b"c/", &values, OtherKeys::Prune).await.expect("compared");
+    client.delete("c/equal").await.expect("deleted");
+    let revision = client.apply_sync(&plan).await.expect("answered").expect("written");
+    let keys = client.get("c/").prefix().await.expect("read").kvs.into_iter().map(|kv| (kv.key, kv.mod_revision));
+    assert_eq!(keys.collect::<Vec<_>>(), [("c/equal".into(), revision), ("c/new".into(), revision)]);
 }

@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
+use holdfast_admin::prelude::*;
 use holdfast_jepsen::testbed::process::{command, holdfastctl_bin};
 
 use crate::cluster::{addresses, find_leader, start_holdfast};

@@ -1,7 +1,9 @@
 //! Limits and switches can be listed during an incident, whatever text they have.
 //! commands.txt has the other commands.
 
-use holdfast_client::{Access, Client, Limit, Options, PermittedKeys, Switch, Tenant};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, Limit, PermittedKeys, Switch, Tenant};
+use holdfast_client::{Client, Options};
 use holdfast_jepsen::testbed::process::{command, holdfastctl_bin};
 
 use crate::cluster::start_holdfast;

@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
+use holdfast_admin::prelude::*;
 use holdfast_client::{Client, Options};
 use holdfast_jepsen::testbed::process::{AgentProcess, command, holdfast_bin};
 

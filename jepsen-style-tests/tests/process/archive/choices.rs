@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, lchown, symlink};
 
+use holdfast_admin::prelude::*;
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, holdfast_bin, holdfastctl_bin, skip};
 
 use super::fixture::{Store, ctl, empty_members, expect, run_words, started};

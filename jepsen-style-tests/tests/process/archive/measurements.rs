@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use holdfast_admin::prelude::*;
 use holdfast_base::rt;
 use holdfast_client::proto::v1::RestoreTarget;
 use holdfast_client::{Client, Put, Txn};

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use holdfast_admin::prelude::*;
+use holdfast_admin::{KeyOutcome, PrefixRestore, RestoreEvent, SnapshotDownload};
 use holdfast_client::proto::v1::RestoreTarget;
-use holdfast_client::{
-    AttachedKeys, Client, Code, KeyOutcome, Login, Options, PrefixRestore, Put, RestoreEvent, SnapshotDownload, Txn,
-};
+use holdfast_client::{AttachedKeys, Client, Code, Login, Options, Put, Txn};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, run, until};
 use holdfast_node::archive::Archive;
 
 use super::fixture::{Store, archived, ctl, expect, next_second, started};
+use crate::extended_puts;
 
 async fn content(client: &Client, prefix: &str) -> Vec<(String, String)> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -138,6 +139,7 @@ async fn lost_cluster_is_restored_with_its_users_and_leases() {
     let mut old = started(&store.spec(1)).await;
     let client = old.client();
     let lease = client.lease_grant(600).await.unwrap().id;
+    let of_put = extended_puts::write(&client).await;
     let put_once = |client: &Client| {
         client.with_idempotency_key("once", Duration::from_secs(3600)).put("app/key", "before").lease(lease)
     };
@@ -180,6 +182,7 @@ async fn lost_cluster_is_restored_with_its_users_and_leases() {
     assert!(read.header.unwrap().revision > revision + 1);
     assert_eq!(client.lease_time_to_live(lease, AttachedKeys::List).await.unwrap().keys.len(), 1);
     assert_eq!(client.get("app/key").revision(revision).await.unwrap_err().code(), Some(Code::OutOfRange));
+    extended_puts::expect_working(&client, of_put).await;
     client.put("app/key", "new").await.unwrap();
 
     // The new cluster has its own timeline beside the old one.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::text::exact_utc_text;
 use holdfast_client::proto::v1::inject_fault_request::Fault;
 use holdfast_jepsen::testbed::process::{CommandOutput, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use holdfast_admin::prelude::*;
 use holdfast_client::{Client, Options, Tls};
 
 use super::etcd_process::{EtcdProcess, Ports, words};

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_admin::prelude::*;
 use holdfast_jepsen::testbed::process::{
     ProcessCluster, ProcessClusterSpec, Program, WAIT_TIMEOUT, find_or_skip, http_get as get, run, until,
 };

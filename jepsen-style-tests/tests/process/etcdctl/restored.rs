@@ -4,7 +4,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_client::{Access, AttachedKeys, Client, JoinAs, Login, Options, PermittedKeys};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, JoinAs, PermittedKeys};
+use holdfast_client::{AttachedKeys, Client, Login, Options};
 use holdfast_jepsen::testbed::process::{CommandOutput, ProcessCluster, ProcessClusterSpec, holdfast_bin, run, until};
 
 use super::Pair;

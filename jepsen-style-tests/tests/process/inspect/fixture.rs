@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use holdfast_client::{Access, Client, Login, Options, PermittedKeys, Put, Txn};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, PermittedKeys};
+use holdfast_client::{Client, Login, Options, Put, Txn};
 use holdfast_jepsen::testbed::process::{CommandOutput, NodeIndex, ProcessCluster, WAIT_TIMEOUT, until};
 use serde_json::Value;
 

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Limit, Tenant};
 use holdfast_client::proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_client::proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_client::proto::etcdserverpb::watch_request::RequestUnion;
 use holdfast_client::proto::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
-use holdfast_client::{Client, Connector as _, Limit, Options, TcpConnector, Tenant};
+use holdfast_client::{Client, Connector as _, Options, TcpConnector};
 use holdfast_jepsen::testbed::process::{
     ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, command, holdfastctl_bin, http_get, metric_value, run,
     send_signal, until,

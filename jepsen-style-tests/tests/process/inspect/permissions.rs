@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Limit, Switch, Tenant};
+use holdfast_client::Lock;
 use holdfast_client::proto::v1::HistoryRequest;
-use holdfast_client::{Limit, Lock, Switch, Tenant};
 use holdfast_jepsen::testbed::process::{CommandOutput, WAIT_TIMEOUT, http_get, until};
 use serde_json::Value;
 

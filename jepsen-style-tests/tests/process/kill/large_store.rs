@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use futures::{Stream, StreamExt as _, stream};
-use holdfast_client::{Client, JoinAs, Priority, Put, Txn};
+use holdfast_admin::JoinAs;
+use holdfast_client::{Client, Priority, Put, Txn};
 use holdfast_jepsen::testbed::process::{Hash, Load, ProcessCluster, ProcessClusterSpec, skip, until};
 use rand::Rng;
 

@@ -192,7 +192,7 @@ async fn wiped_node_is_rejected_and_rejoins_as_new_member() {
     if cluster.data_dir(emptied).exists() {
         cluster.wipe(emptied);
     }
-    cluster.add_member(emptied, holdfast_client::JoinAs::Voter).await;
+    cluster.add_member(emptied, holdfast_admin::JoinAs::Voter).await;
     cluster.restart(emptied).await;
     assert!(load.acknowledged() > removed_at, "writes stood still while the node joined");
     load.wait_writes(BREATH).await;
@@ -209,7 +209,7 @@ async fn learner_joins_and_is_promoted_under_load() {
     let load = Load::start(&cluster, PREFIX, WRITERS, VALUE_BYTES);
     load.wait_writes(200).await;
     let joiner = cluster.add_machine("d");
-    let id = cluster.add_member(joiner, holdfast_client::JoinAs::Learner).await;
+    let id = cluster.add_member(joiner, holdfast_admin::JoinAs::Learner).await;
     cluster.spawn(joiner);
     cluster.wait_caught_up(joiner).await;
     let rejected = cluster.client_of(joiner, Duration::from_secs(2)).put("to-a-learner", "x").await;

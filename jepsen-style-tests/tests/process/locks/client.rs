@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
-use holdfast_client::{Access, Client, Code, Error, Leadership, Lock, Login, Options, PermittedKeys};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, PermittedKeys};
+use holdfast_client::{Client, Code, Error, Leadership, Lock, Login, Options};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 
 use super::stubs::{A_WHILE, LONG_TTL_S, Stubs, is_holdfast, lease, queue_of};

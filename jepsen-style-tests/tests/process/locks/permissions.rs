@@ -1,10 +1,12 @@
 //! With authentication, a user needs write permission on its own key and read permission on the queue.
 
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, PermittedKeys};
 use holdfast_client::proto::etcdserverpb::AuthenticateRequest;
 use holdfast_client::proto::etcdserverpb::auth_client::AuthClient;
 use holdfast_client::proto::v3electionpb::{CampaignRequest, LeaderRequest};
 use holdfast_client::proto::v3lockpb::{LockRequest, LockResponse};
-use holdfast_client::{Access, Client, Login, Options, PermittedKeys};
+use holdfast_client::{Client, Login, Options};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT};
 use tonic::{Code, Request, Status};
 

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use holdfast_admin::prelude::*;
 use holdfast_jepsen::testbed::process::{JoinMode, NodeIndex, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest};

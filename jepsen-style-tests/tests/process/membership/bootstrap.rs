@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use holdfast_admin::prelude::*;
 use holdfast_base::types::FeatureLevel;
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 

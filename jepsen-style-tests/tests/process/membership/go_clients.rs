@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use holdfast_client::JoinAs;
+use holdfast_admin::JoinAs;
 use holdfast_client::proto::metadata::DETAIL;
 use holdfast_jepsen::testbed::process::{
     End, NodeIndex, ProcessCluster, ProcessClusterSpec, Rule, WAIT_TIMEOUT, until,

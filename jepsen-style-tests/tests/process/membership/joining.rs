@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use holdfast_client::JoinAs;
+use holdfast_admin::JoinAs;
+use holdfast_admin::prelude::*;
 use holdfast_jepsen::testbed::process::{NodeIndex, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,8 +4,9 @@ use std::net::UdpSocket;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use holdfast_admin::JoinAs;
+use holdfast_admin::prelude::*;
 use holdfast_base::rt::TestRng;
-use holdfast_client::JoinAs;
 use holdfast_jepsen::testbed::process::{
     End, ProcessCluster, ProcessClusterSpec, Rule, WAIT_TIMEOUT, run, server_behind, skip, until,
 };

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use holdfast_client::JoinAs;
+use holdfast_admin::JoinAs;
+use holdfast_admin::prelude::*;
 use holdfast_jepsen::testbed::process::{JoinMode, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 
 /// Far below the deadline of any request.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::authorizes_while_fenced;
 use holdfast_client::{AttachedKeys, Client, Delete, Options, Put};
 use holdfast_jepsen::testbed::process::{

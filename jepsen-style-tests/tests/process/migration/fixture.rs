@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, PermittedKeys};
 use holdfast_client::proto::mvccpb::{Event, KeyValue};
-use holdfast_client::{Access, Client, Error, Login, Options, PermittedKeys, Tls, Update, Watch};
+use holdfast_client::{Client, Error, Login, Options, Tls, Update, Watch};
 use holdfast_jepsen::testbed::process::{
     CommandOutput, ProcessCluster, ProcessClusterSpec, Program, WAIT_TIMEOUT, find, find_or_skip, until,
 };

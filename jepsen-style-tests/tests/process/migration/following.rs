@@ -1,10 +1,12 @@
 //! Before the cut-over: the start, what clients may do meanwhile, and the abort.
 
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, PermittedKeys};
 use holdfast_client::proto::etcdserverpb::AuthenticateRequest;
 use holdfast_client::proto::etcdserverpb::auth_client::AuthClient;
 use holdfast_client::proto::v3lockpb::LockRequest;
 use holdfast_client::proto::v3lockpb::lock_client::LockClient;
-use holdfast_client::{Access, AttachedKeys, Client, Compare, Delete, Get, Guard, PermittedKeys, Put, Txn};
+use holdfast_client::{AttachedKeys, Client, Compare, Delete, Get, Guard, Put, Txn};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 use tonic::transport::Endpoint;
 

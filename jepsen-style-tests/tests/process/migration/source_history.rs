@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use holdfast_admin::prelude::*;
+
 use super::fixture::{Migration, etcdutl, expect_error, has_etcd, keys, put};
 use crate::archive::fixture::{expect, run_words};
 

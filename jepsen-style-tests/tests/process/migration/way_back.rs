@@ -2,13 +2,16 @@
 
 use std::os::unix::fs::symlink;
 
-use holdfast_client::{Access, AttachedKeys, Client, Login, Options, PermittedKeys};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, PermittedKeys};
+use holdfast_client::{AttachedKeys, Client, Login, Options};
 use holdfast_jepsen::testbed::process::{
     ProcessCluster, ProcessClusterSpec, Program, WAIT_TIMEOUT, find_or_skip, holdfastctl_bin, run,
 };
 
 use super::fixture::{DENIED, Migration, PASSWORD, etcdutl, expect_error, has_etcd, history, keys, put};
 use crate::archive::fixture::expect;
+use crate::extended_puts;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/back-to-etcd.md");
 
@@ -73,6 +76,7 @@ async fn runbook_moves_the_data_back_to_etcd() {
     let holdfast = client_as(&migration.target, "root");
     let lease = holdfast.lease_grant(600).await.unwrap().id;
     holdfast.put("app/leased", "value").lease(lease).await.unwrap();
+    let of_put = extended_puts::write(&holdfast).await;
     let last = put(&holdfast, "app/key", "at Holdfast").await;
     let (stored, events) = (keys(&holdfast, "").await, history(&holdfast, "", first, last).await);
     for user in ["root", "ann"] {
@@ -90,6 +94,7 @@ async fn runbook_moves_the_data_back_to_etcd() {
     assert_eq!(keys(&etcd, "").await, stored);
     assert_eq!(history(&etcd, "", first, last).await, events);
     assert_eq!(etcd.lease_time_to_live(lease, AttachedKeys::List).await.unwrap().keys, ["app/leased"]);
+    extended_puts::expect_kept(&etcd, of_put).await;
     expect_error(ann.put("other", "value").await, DENIED);
     assert_eq!(put(&ann, "app/key", "at etcd again").await, last + 1);
 

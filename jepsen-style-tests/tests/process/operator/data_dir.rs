@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use holdfast_admin::prelude::*;
 use holdfast_jepsen::testbed::process::{
     CommandOutput, ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, holdfast_bin, holdfastctl_bin, run,
     until,

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use holdfast_client::JoinAs;
+use holdfast_admin::JoinAs;
+use holdfast_admin::prelude::*;
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, run, until};
 
 use super::invalid_start::expect_words;

@@ -1,6 +1,6 @@
 //! `--auto-promote-learners`. The simulator has the cases in which a learner must not be promoted.
 
-use holdfast_client::JoinAs;
+use holdfast_admin::JoinAs;
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 
 async fn is_learner(cluster: &ProcessCluster, id: u64) -> bool {

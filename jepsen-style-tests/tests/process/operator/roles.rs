@@ -1,6 +1,7 @@
 //! Witnesses and standbys with real files. The simulator has their faults.
 
-use holdfast_client::JoinAs;
+use holdfast_admin::JoinAs;
+use holdfast_admin::prelude::*;
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, expect_status};
 
 use super::observe::status::endpoints;

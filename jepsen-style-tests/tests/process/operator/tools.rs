@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use holdfast_client::JoinAs;
+use holdfast_admin::JoinAs;
+use holdfast_admin::prelude::*;
 use holdfast_jepsen::testbed::process::{
     CommandOutput, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfastctl_bin, run, until,
 };

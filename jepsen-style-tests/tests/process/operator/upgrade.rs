@@ -3,6 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::inject_fault_request::Fault;
 use holdfast_jepsen::testbed::process::{Load, ProcessCluster, ProcessClusterSpec};
 

@@ -1,4 +1,5 @@
-//! What earlier versions have written still opens, and their members work beside those of this one.
+//! What earlier versions have written still opens, and their members work beside those of this one. So do those
+//! of another architecture.
 //!
 //! `tests/fixtures/<version>.tar.gz` has a killed member's `data`, its `archive` and a `snapshot`, in `plain` and in
 //! `encrypted`. The fixture of a released version never changes. Those that are named after a commit have the formats
@@ -7,9 +8,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_jepsen::testbed::process::{Load, ProcessCluster, ProcessClusterSpec, holdfast_bin};
+use holdfast_jepsen::testbed::process::{
+    Load, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, holdfastctl_bin,
+};
 
-use crate::archive::fixture::{archived, ctl, expect, run_words, started};
+use crate::archive::fixture::{Store, archived, ctl, expect, run_words, started};
 
 const KINDS: [&str; 2] = ["plain", "encrypted"];
 
@@ -142,4 +145,51 @@ async fn cluster_of_an_earlier_build_upgrades_under_load_and_goes_back() {
     println!("{} writes failed, and {} have an unknown outcome", found.failed, found.unknown);
     assert_eq!((found.failed, found.unknown), (0, 0));
     expect(&ctl(&cluster, "scrub --now"), 0, &[]);
+}
+
+/// The other program is a script that runs the server in an emulator.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs HOLDFAST_OTHER_BIN: make cross-test"]
+async fn members_of_two_architectures_serve_repair_and_restore() {
+    let other = PathBuf::from(std::env::var_os("HOLDFAST_OTHER_BIN").expect("HOLDFAST_OTHER_BIN"));
+    let programs = [other.clone(), holdfast_bin(), other];
+    let store = Store::new();
+    let spec = store.spec(3).flag("--snapshot-count", 20).flag("--snapshot-catchup-entries", 10);
+    let use_programs =
+        |cluster: &mut ProcessCluster| (0..3).for_each(|at| cluster.set_program(at, programs[at].clone()));
+    let mut cluster = ProcessCluster::start_with(&spec, use_programs).await;
+    let client = cluster.client().with_timeout(WAIT_TIMEOUT);
+    for (leader, follower) in [(0, 1), (1, 0)] {
+        cluster.move_leader(leader).await;
+        for number in 0..50 {
+            client.put(format!("key/{leader}/{number}"), format!("value-{leader}-{number}")).await.unwrap();
+        }
+        cluster.wait_equal_hashes().await;
+        cluster.kill9(follower);
+        cluster.flip_logged_value(follower, format!("value-{leader}-48").as_bytes());
+        cluster.restart(follower).await;
+        cluster.wait_for_log(follower, " repaired").await;
+        cluster.wait_equal_hashes().await;
+        // It gets the leader's table files, and verifies their checksums.
+        cluster.kill9(follower);
+        cluster.wipe(follower);
+        cluster.restart(follower).await;
+        cluster.wait_formed().await;
+        cluster.wait_equal_hashes().await;
+    }
+    expect(&ctl(&cluster, "scrub --now"), 0, &[]);
+    let stored = client.get("key/").prefix().await.unwrap().kvs;
+    assert_eq!(stored.len(), 100);
+
+    // Each program restores the base that the other one has written, and the first one then serves the result.
+    for (writer, reader) in [(0, 1), (1, 0)] {
+        let backup = format!("--endpoints {} backup now", cluster.endpoint(writer));
+        expect(&run_words(&holdfastctl_bin(), &backup), 0, &["Base of revision"]);
+        let mut copy = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(1).program(programs[writer].clone()));
+        let (from, to, url) = (&store.location.url, copy.folder().display(), copy.peer_url(0));
+        let restore = format!("restore --from {from} --to latest --data-dir {to} --members n1={url}");
+        expect(&run_words(&programs[reader], &restore), 0, &[]);
+        copy.restart(0).await;
+        assert_eq!(copy.client_of(0, WAIT_TIMEOUT).get("key/").prefix().await.unwrap().kvs, stored);
+    }
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::etcdserverpb::compare::TargetUnion;
 use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
 use holdfast_client::proto::etcdserverpb::request_op::Request as Op;

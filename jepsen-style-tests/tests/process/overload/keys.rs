@@ -4,7 +4,9 @@ use std::io::{Read as _, Write as _};
 use std::time::Duration;
 
 use futures::future::join_all;
-use holdfast_client::{Error, Get, Idempotency, Limit, Options, Tenant, Txn};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Limit, Tenant};
+use holdfast_client::{Error, Get, Idempotency, Options, Txn};
 use holdfast_jepsen::testbed::process::{
     ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, holdfastctl_bin, run,
 };

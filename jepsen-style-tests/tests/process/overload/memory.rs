@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::etcdserverpb::request_op::Request as Op;
 use holdfast_client::proto::etcdserverpb::watch_request::RequestUnion::CreateRequest;
 use holdfast_client::proto::etcdserverpb::{

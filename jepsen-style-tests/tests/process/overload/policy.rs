@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use futures::future::{join_all, try_join_all};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, Limit, PermittedKeys, Switch, Tenant};
 use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
 use holdfast_client::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use holdfast_client::proto::metadata::DETAIL;
 use holdfast_client::proto::v3lockpb::lock_client::LockClient;
 use holdfast_client::proto::v3lockpb::{LockRequest, UnlockRequest};
-use holdfast_client::{
-    Access, Client, Compare, Error, Get, Limit, Login, Options, PermittedKeys, Put, Switch, Tenant, Txn,
-};
+use holdfast_client::{Client, Compare, Error, Get, Login, Options, Put, Txn};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 use tokio::time::timeout;
 use tonic::Request;

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::etcdserverpb::PutRequest;
 use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
 use holdfast_client::proto::metadata::PRIMARY;

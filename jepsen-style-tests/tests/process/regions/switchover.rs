@@ -7,12 +7,14 @@ use holdfast_jepsen::testbed::process::WAIT_TIMEOUT;
 
 use super::fixture::pair;
 use crate::archive::fixture::expect;
+use crate::extended_puts;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn switchover_there_and_back_keeps_revisions_leases_and_watches() {
     let (east, west) = pair(1).await;
     let client = east.cluster.client();
     let lease = client.lease_grant(600).await.unwrap().id;
+    let of_put = extended_puts::write(&client).await;
     let first = client.put("leased", "value").lease(lease).await.unwrap().header.unwrap().revision;
     let mut watch = client.watch("key").await.unwrap();
 
@@ -22,6 +24,7 @@ async fn switchover_there_and_back_keeps_revisions_leases_and_watches() {
         assert_eq!(to.put("key", "value").await, first + epoch);
         from.expect_rejection("put key wrong", to);
         assert!(to.cluster.client().lease_time_to_live(lease, AttachedKeys::Skip).await.unwrap().ttl > 0);
+        extended_puts::expect_kept(&to.cluster.client(), of_put).await;
         from.wait_equal(to).await;
         assert_eq!(from.wait_role(Role::Secondary).await.epoch, epoch as u64);
         to.wait_probes(200).await;
@@ -33,6 +36,7 @@ async fn switchover_there_and_back_keeps_revisions_leases_and_watches() {
     }
     client.lease_revoke(lease).await.unwrap();
     assert_eq!(east.keys("leased").await, []);
+    extended_puts::expect_working(&client, of_put).await;
     west.wait_equal(&east).await;
 }
 

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Buf as _;
 use futures::future::join_all;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::etcdserverpb::auth_client::AuthClient;
 use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
 use holdfast_client::proto::etcdserverpb::request_op::Request as Op;

@@ -1,7 +1,9 @@
 //! Every method against every kind of caller. With `HOLDFAST_JEPSEN_SERVER=etcd` and `HOLDFAST_ETCD_BIN`, the same
 //! tests run on etcd 3.7, and fail unless it differs exactly as [`in_etcd`] lists.
 
-use holdfast_client::{Access, Client, PermittedKeys};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, PermittedKeys};
+use holdfast_client::Client;
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, Server};
 use holdfast_proto::etcdserverpb::request_op::Request as Op;
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;

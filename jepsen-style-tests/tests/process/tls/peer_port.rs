@@ -1,5 +1,6 @@
 //! A peer port that trusts the CA of the clients.
 
+use holdfast_admin::prelude::*;
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 use holdfast_proto::etcdserverpb::RangeRequest;
 use holdfast_proto::peer::{Envelope, ProxiedCall};

@@ -1,6 +1,8 @@
 //! TLS between members.
 
-use holdfast_client::{JoinAs, Tls};
+use holdfast_admin::JoinAs;
+use holdfast_admin::prelude::*;
+use holdfast_client::Tls;
 use holdfast_jepsen::testbed::process::{Load, ProcessCluster, ProcessClusterSpec};
 
 use super::fixture::{TlsFixture, add_flag, connect, hosts, http_get, start};

@@ -1,5 +1,6 @@
 //! Users and members that are named by the URI in their certificate.
 
+use holdfast_admin::prelude::*;
 use holdfast_client::{Client, Options};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 use rcgen::SanType;

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use holdfast_client::{Access, Client, Options, PermittedKeys};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, PermittedKeys};
+use holdfast_client::{Client, Options};
 use holdfast_jepsen::testbed::process::until;
 
 use super::fixture::{TlsFixture, add_flag, connect, post, start};

@@ -59,8 +59,9 @@ pub struct FromGateway;
 
 impl Credentials {
     pub fn from_request(metadata: &MetadataMap, extensions: &Extensions) -> Self {
-        let token = TOKEN_FIELDS.iter().find_map(|name| metadata.get(*name)?.to_str().ok());
-        if let Some(token) = token {
+        // A token that is not ASCII is invalid. If it were skipped, the caller would get the certificate of its proxy.
+        if let Some(token) = TOKEN_FIELDS.iter().find_map(|name| metadata.get(*name)) {
+            let token = token.to_str().unwrap_or("invalid");
             // HTTP clients send the scheme as a prefix.
             let bare = token.strip_prefix("Bearer ").or_else(|| token.strip_prefix("bearer ")).unwrap_or(token);
             return Credentials::Token(bare.trim().to_owned());
@@ -519,6 +520,8 @@ mod tests {
         let mut with_token = MetadataMap::new();
         with_token.insert("authorization", "Bearer abc".parse().unwrap());
         assert_eq!(Credentials::from_request(&with_token, &extensions), Credentials::Token("abc".to_owned()));
+        with_token.insert("authorization", b"\xff".try_into().unwrap());
+        assert!(matches!(Credentials::from_request(&with_token, &extensions), Credentials::Token(_)));
         extensions.insert(FromGateway);
         assert_eq!(Credentials::from_request(&none, &extensions), Credentials::None);
     }

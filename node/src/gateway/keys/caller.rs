@@ -52,7 +52,7 @@ impl KeyCaller {
             match caller.call::<AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", &login).await {
                 Ok(response) => caller.insert(TOKEN_FIELDS[0], &response.token)?,
                 // So that clients can get their login before authentication is switched on.
-                Err(error) if Reason::from_text(&error.message) == Some(Reason::AuthNotEnabled) => {}
+                Err(error) if error.reason == Some(Reason::AuthNotEnabled) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -69,7 +69,7 @@ impl KeyCaller {
 
     /// Whether the caller has a token, and its calls fail unless that is valid.
     pub async fn has_checked_login(&self) -> Result<bool, HttpError> {
-        // A server may skip a token that it cannot read, and use the certificate of an agent instead.
+        // Behind an agent, etcd may skip a token that it cannot read, and use the agent's certificate.
         let token = self.metadata.get(TOKEN_FIELDS[0]).and_then(|token| token.to_str().ok());
         if token.is_none_or(|token| token.trim().is_empty()) {
             return Ok(false);

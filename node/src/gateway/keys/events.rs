@@ -65,7 +65,7 @@ pub(super) async fn watch(caller: KeyCaller, key: Bytes, is_prefix: bool, start:
 async fn require_history(caller: &KeyCaller, key: Bytes, start: i64) -> Result<(), HttpError> {
     let range = RangeRequest { key, revision: start, count_only: true, serializable: true, ..RangeRequest::default() };
     match caller.call::<RangeResponse>(RANGE, &range).await {
-        Err(error) if Reason::from_text(&error.message) == Some(Reason::FutureRevision) => {}
+        Err(error) if error.reason == Some(Reason::FutureRevision) => {}
         read => return read.map(drop),
     }
     // This member may lag behind the one that the client has left.

@@ -85,7 +85,7 @@ async fn serve(gateway: &Gateway, request: Request) -> Result<Response, HttpErro
 
 /// With the status that HTTP has for the cause, where that of its gRPC code would mislead.
 fn error_response(error: HttpError) -> Response {
-    let status = match Reason::from_text(&error.message) {
+    let status = match error.reason {
         Some(Reason::UserEmpty | Reason::AuthFailed | Reason::OldAuthRevision | Reason::InvalidAuthToken) => {
             let challenge = [(header::WWW_AUTHENTICATE, r#"Basic realm="holdfast", charset="UTF-8""#)];
             return (challenge, error.with_status(StatusCode::UNAUTHORIZED).into_http_response()).into_response();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use holdfast_proto::text::parse_duration;
+use holdfast_proto::text::parse_seconds_or_duration;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, Method, header};
 use percent_encoding::percent_decode_str;
@@ -177,7 +177,7 @@ fn number(name: &str, text: &str, valid: RangeInclusive<i64>) -> Result<i64, Htt
 
 /// Seconds, or a duration that is rounded up to them.
 fn parse_ttl(text: &str) -> Result<i64, HttpError> {
-    let ttl = text.parse().map(std::time::Duration::from_secs).or_else(|_| parse_duration(text));
+    let ttl = parse_seconds_or_duration(text);
     match ttl.map_err(|why| invalid(format!("invalid ttl: {why}")))?.as_nanos().div_ceil(1_000_000_000) {
         0 => Err(invalid("ttl is zero; omit it for a key that does not expire")),
         seconds => Ok(i64::try_from(seconds).unwrap_or(i64::MAX)),

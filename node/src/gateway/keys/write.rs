@@ -4,13 +4,11 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use holdfast_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use holdfast_proto::etcdserverpb::request_op::Request as Operation;
-use holdfast_proto::etcdserverpb::response_op::Response as Answer;
 use holdfast_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse};
 use holdfast_proto::reason::Reason;
 use holdfast_proto::v1::GuardedTxnRequest;
 use http::{StatusCode, header};
 use serde_json::json;
-use tonic::Code;
 
 use super::caller::KeyCaller;
 use super::read::range_of;
@@ -28,7 +26,7 @@ pub(super) async fn put(
 ) -> Result<Response, HttpError> {
     let too_long = || {
         let text = format!("{}: see --max-request-bytes", Reason::RequestTooLarge.text());
-        HttpError::new(Code::InvalidArgument, text)
+        HttpError::from(tonic::Status::invalid_argument(text))
     };
     let value = read_whole(body, limits.message_bytes_max).await?.ok_or_else(too_long)?;
     let put = PutRequest { key: request.key.clone(), value, ttl: ttl_s, ..PutRequest::default() };
@@ -46,11 +44,7 @@ pub(super) async fn add(caller: &KeyCaller, request: KeyRequest, amount: i64) ->
 pub(super) async fn delete(caller: &KeyCaller, request: KeyRequest, is_prefix: bool) -> Result<Response, HttpError> {
     let (key, range_end) = range_of(request.key.clone(), is_prefix);
     let deletion = Operation::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false });
-    let mut response = transact(caller, &request, deletion).await?;
-    let deleted = match response.responses.pop().and_then(|operation| operation.response) {
-        Some(Answer::ResponseDeleteRange(deletion)) => deletion.deleted,
-        _ => 0,
-    };
+    let deleted = transact(caller, &request, deletion).await?.into_deletion().deleted;
     match (is_prefix, deleted) {
         (true, _) => Ok(json_response(json!({ "deleted": deleted }).to_string())),
         (false, 0) => Err(key_not_found()),

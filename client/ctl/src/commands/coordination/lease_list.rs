@@ -4,6 +4,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::etcdserverpb::ResponseHeader;
 use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::{LeaseSummary, ListLeasesRequest};

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 
 use clap::Args;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::{LockKey, LockQueue, LocksRequest, LocksResponse};
 
 use crate::failure::{Failure, warn};

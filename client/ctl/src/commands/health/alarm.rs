@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use clap::Subcommand;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::etcdserverpb::{AlarmResponse, AlarmType};
 
 use crate::failure::Failure;

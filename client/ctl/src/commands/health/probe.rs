@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use futures::StreamExt as _;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::replication_status::Role;
 use holdfast_client::{Client, Update};
 use hyper::server::conn::http1;

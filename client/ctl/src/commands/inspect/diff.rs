@@ -3,16 +3,18 @@
 use std::ffi::OsString;
 
 use clap::Args;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::reason::Cause;
 use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::{DiffRequest, FindRevisionRequest, HistoryStart, KeyChange, RestorableRange};
 use holdfast_client::{Client, Code, Error};
 
 use super::level::warn_if_partial;
-use super::{value_diff, version};
+use super::version;
 use crate::failure::{Failure, warn};
 use crate::flags::point::RevisionOrTime;
 use crate::flags::values::{ConsistencyArgs, bytes};
+use crate::output::value_diff;
 use crate::output::{ByteStyle, Json, Object, Simple, Tabular, ToJson, author, counted, lines, to_json};
 use crate::session::Session;
 

@@ -1,6 +1,7 @@
 //! `du`: what fills the store, by prefix.
 
 use clap::Args;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::{KeyUsage, UsageRequest, UsageResponse};
 
 use super::level::{LevelArgs, warn_if_partial};

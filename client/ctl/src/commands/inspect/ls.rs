@@ -1,6 +1,7 @@
 //! `ls`: the keys and prefixes of one level.
 
 use clap::Args;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::{ListEntry, ListRequest};
 
 use super::level::{LevelArgs, warn_if_partial};

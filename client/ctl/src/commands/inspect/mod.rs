@@ -9,5 +9,4 @@ pub(crate) mod history;
 mod level;
 pub(crate) mod ls;
 pub(crate) mod top;
-mod value_diff;
 mod version;

@@ -2,8 +2,6 @@
 
 use clap::Args;
 use holdfast_client::Delete;
-use holdfast_client::proto::etcdserverpb::DeleteRangeResponse;
-use holdfast_client::proto::etcdserverpb::response_op::Response;
 
 use super::condition::ConditionArgs;
 use crate::failure::Failure;
@@ -37,12 +35,8 @@ pub(crate) async fn del(session: &Session, DelCommand { del, conditions }: DelCo
         _ if conditions.is_on_key() => return Err(Failure::args("the --if flags need one key, not a range")),
         _ => Vec::new(),
     };
-    let mut response = conditions.execute(&session.client, &key, del_of(del)?.into()).await?;
-    let deleted = match response.responses.pop().and_then(|operation| operation.response) {
-        Some(Response::ResponseDeleteRange(deleted)) => deleted,
-        _ => DeleteRangeResponse::default(),
-    };
-    session.printer.show(&DeleteRangeResponse { header: response.header, ..deleted })
+    let response = conditions.execute(&session.client, &key, del_of(del)?.into()).await?;
+    session.printer.show(&response.into_deletion())
 }
 
 pub(crate) fn del_of(args: DelArgs) -> Result<Delete, Failure> {

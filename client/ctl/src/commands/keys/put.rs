@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use holdfast_client::proto::etcdserverpb::PutResponse;
 use holdfast_client::{Op, Put};
-use holdfast_proto::text::parse_duration;
+use holdfast_proto::text::parse_seconds_or_duration;
 
 use super::condition::ConditionArgs;
 use crate::failure::{Failure, warn};
@@ -77,8 +77,7 @@ pub(crate) async fn put(
 
 /// A number without a unit is seconds, as in `lease grant` and `lock --ttl`.
 fn parse_ttl(text: &str) -> Result<Duration, String> {
-    let unit = if text.trim().parse::<u64>().is_ok() { "s" } else { "" };
-    match parse_duration(&format!("{text}{unit}"))? {
+    match parse_seconds_or_duration(text)? {
         Duration::ZERO => Err("TTL is zero; omit --ttl for a key that does not expire".to_owned()),
         ttl => Ok(ttl),
     }

@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::topology_member::Role;
 use holdfast_client::proto::v1::{Availability, MemberRole, TopologyMember, TopologyResponse};
 use holdfast_client::{Client, Compare, Error, Get, Put};

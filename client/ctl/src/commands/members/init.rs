@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use futures::future::join_all;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::peer::init_request::{Archive, Follow, Source};
 use holdfast_client::proto::peer::init_response::{Created, Result as InitResult};
 use holdfast_client::proto::peer::{EmptyMember, InitRequest, RestoredUsers};

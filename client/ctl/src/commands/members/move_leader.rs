@@ -1,6 +1,7 @@
 //! `move-leader`: transfers leadership to another member.
 
 use clap::Args;
+use holdfast_admin::prelude::*;
 use holdfast_client::Client;
 use holdfast_client::proto::v1::topology_member::Role;
 use holdfast_client::proto::v1::{TopologyMember, TopologyResponse};

@@ -5,11 +5,13 @@
 use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args};
+use holdfast_admin::Diagnosis;
+use holdfast_admin::prelude::*;
+use holdfast_client::Client;
 use holdfast_client::proto::etcdserverpb::AlarmType;
 use holdfast_client::proto::text::parse_duration;
 use holdfast_client::proto::v1::topology_member::Role;
 use holdfast_client::proto::v1::{Availability, MemberRole, TopologyMember, TopologyResponse};
-use holdfast_client::{Client, Diagnosis};
 
 use super::canary::{failed_reconnects, is_caught_up, is_healthy, obstacles};
 use crate::failure::{Failure, warn};

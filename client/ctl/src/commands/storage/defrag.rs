@@ -1,5 +1,6 @@
 //! `defrag`: returns free space of members to the file system.
 
+use holdfast_admin::prelude::*;
 use holdfast_client::Reason;
 
 use crate::failure::{Failure, warn};

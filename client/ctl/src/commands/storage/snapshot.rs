@@ -18,10 +18,12 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
+use holdfast_admin::SnapshotDownload;
+use holdfast_admin::prelude::*;
 use holdfast_backup::ProgressLine;
 use holdfast_backup::encryption::{FileEncryptor, Key};
 use holdfast_client::proto::v1::BackupProgress;
-use holdfast_client::{Code, Error, SnapshotDownload};
+use holdfast_client::{Code, Error};
 use tokio::io::AsyncWrite;
 
 use super::backup::read_key_file;

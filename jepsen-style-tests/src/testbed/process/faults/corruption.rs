@@ -5,6 +5,8 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use holdfast_admin::prelude::*;
+
 use crate::testbed::NodeIndex;
 use crate::testbed::process::cluster::ProcessCluster;
 use crate::testbed::process::cluster_spec::ProcessClusterSpec;

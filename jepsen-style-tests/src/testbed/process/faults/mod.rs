@@ -8,7 +8,7 @@ pub(super) mod node_disk;
 use std::os::unix::process::ExitStatusExt as _;
 use std::time::{Duration, Instant};
 
-use holdfast_client::JoinAs;
+use holdfast_admin::JoinAs;
 use node_disk::{DiskCondition, NodeDisk};
 
 use super::cluster::ProcessCluster;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join;
+use holdfast_admin::prelude::*;
 use holdfast_base::rt;
 use holdfast_base::types::FeatureLevel;
 use holdfast_client::Login;

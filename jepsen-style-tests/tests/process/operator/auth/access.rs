@@ -5,6 +5,7 @@ use std::path::Path;
 use futures::channel::mpsc;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use holdfast_admin::prelude::*;
 use holdfast_base::types::FeatureLevel;
 use holdfast_jepsen::testbed::process::{
     End, ProcessCluster, ProcessClusterSpec, Rule, WAIT_TIMEOUT, http_get, metric_value, until,

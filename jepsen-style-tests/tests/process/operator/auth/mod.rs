@@ -10,7 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
-use holdfast_client::{Access, Client, Error, JoinAs, Login, Options, PermittedKeys};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, JoinAs, PermittedKeys};
+use holdfast_client::{Client, Error, Login, Options};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 use holdfast_proto::etcdserverpb::auth_client::AuthClient;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;

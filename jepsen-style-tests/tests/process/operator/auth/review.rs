@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
+use holdfast_admin::prelude::*;
 use holdfast_jepsen::testbed::process::{
     ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, holdfastctl_bin, until,
 };

@@ -1,5 +1,6 @@
 //! A node whose disk fills up.
 
+use holdfast_admin::prelude::*;
 use holdfast_client::Client;
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, until};
 

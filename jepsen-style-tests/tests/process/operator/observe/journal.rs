@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_admin::prelude::*;
 use holdfast_jepsen::testbed::process::{Load, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 
 use crate::operator::{ctl, expect_in_order};

@@ -6,7 +6,9 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use holdfast_client::{JoinAs, Put, Txn};
+use holdfast_admin::JoinAs;
+use holdfast_admin::prelude::*;
+use holdfast_client::{Put, Txn};
 use holdfast_jepsen::testbed::process::{
     NodeIndex, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, holdfastctl_bin, metric_value,
     try_http_get, until,

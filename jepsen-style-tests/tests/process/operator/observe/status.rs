@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use holdfast_client::{Client, Get, JoinAs, Login, Options, Put};
+use holdfast_admin::JoinAs;
+use holdfast_admin::prelude::*;
+use holdfast_client::{Client, Get, Login, Options, Put};
 use holdfast_jepsen::testbed::process::{
     End, ProcessCluster, ProcessClusterSpec, Rule, WAIT_TIMEOUT, expect_first_alert, expect_status, holdfastctl_bin,
     run, until,

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_admin::prelude::*;
 use holdfast_base::env::RealDisk;
 use holdfast_base::types::value_checksum;
 use holdfast_jepsen::testbed::process::{

@@ -5,7 +5,8 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_client::ScrubPace;
+use holdfast_admin::ScrubPace;
+use holdfast_admin::prelude::*;
 use holdfast_jepsen::testbed::process::{
     JoinMode, ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, expect_first_alert, expect_status,
     holdfast_bin, http_get, run, server_behind, until,

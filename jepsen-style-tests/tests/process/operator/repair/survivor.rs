@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use holdfast_admin::prelude::*;
 use holdfast_jepsen::testbed::process::{
     ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, holdfastctl_bin, run, until,
 };

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _};
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::etcdserverpb::RangeRequest;
 use holdfast_client::{Priority, Update};
 use holdfast_jepsen::testbed::process::{expect_status, until};

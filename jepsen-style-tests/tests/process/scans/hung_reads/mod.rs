@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, Limit, PermittedKeys, Switch, Tenant};
 use holdfast_base::rt;
 use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
 use holdfast_client::proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_client::proto::etcdserverpb::watch_request::RequestUnion::CreateRequest;
 use holdfast_client::proto::etcdserverpb::{AlarmType, RangeRequest, WatchCreateRequest, WatchRequest};
-use holdfast_client::{
-    Access, Client, Compare, Error, Limit, Login, Options, PermittedKeys, Put, Switch, Tenant, Update, Watch,
-};
+use holdfast_client::{Client, Compare, Error, Login, Options, Put, Update, Watch};
 use holdfast_jepsen::testbed::process::{
     ProcessCluster, ProcessClusterSpec, http_get, metric_value, server_behind, until,
 };

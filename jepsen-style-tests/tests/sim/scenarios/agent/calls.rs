@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, PermittedKeys};
+use holdfast_client::Options;
 use holdfast_client::retry::{FailureKind, classify};
-use holdfast_client::{Access, Options, PermittedKeys};
 use holdfast_jepsen::testbed::sim::{SimAgent, SimCluster, Trace};
 use holdfast_node::net::Channel;
 use holdfast_proto::etcdserverpb::auth_client::AuthClient;

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use holdfast_admin::Switch;
+use holdfast_admin::prelude::*;
 use holdfast_base::env::CrashPolicy;
 use holdfast_base::types::ScrubLimits;
-use holdfast_client::Switch;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::archive::{ArchiveCopy, settings};
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, StoreFaults, Trace, members};

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
+use holdfast_admin::prelude::*;
 use holdfast_base::types::Condition;
 use holdfast_client::Options;
 use holdfast_jepsen::testbed::NodeIndex;

@@ -10,8 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Limit, Tenant};
 use holdfast_base::rt::{self, nemesis};
-use holdfast_client::{Channel, Client, Connector, Error, Limit, Options, Tenant};
+use holdfast_client::{Channel, Client, Connector, Error, Options};
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{self, ActiveMutant, SimCluster, Trace};
 use madsim::net::NetSim;

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use futures::channel::mpsc;
 use futures::{Stream, StreamExt as _};
-use holdfast_client::{AttachedKeys, JoinAs};
+use holdfast_admin::JoinAs;
+use holdfast_admin::prelude::*;
+use holdfast_client::AttachedKeys;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{SimCluster, Trace};
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;

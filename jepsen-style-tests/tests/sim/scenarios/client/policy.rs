@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::{join_all, try_join_all};
-use holdfast_client::{Client, Limit, Switch, Tenant, Watch};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Limit, Switch, Tenant};
+use holdfast_client::{Client, Watch};
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace, archive, eventually};
 use holdfast_node::member::AutoCompaction;
 use holdfast_proto::etcdserverpb::watch_client::WatchClient;

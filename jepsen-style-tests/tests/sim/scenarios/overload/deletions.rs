@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_admin::prelude::*;
 use holdfast_client::{Client, Delete, Login, Options, Put};
 use holdfast_jepsen::testbed::sim::{SimCluster, Trace};
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_admin::prelude::*;
 use holdfast_base::env::CrashPolicy;
 use holdfast_base::rt::nemesis;
 use holdfast_jepsen::testbed::NodeIndex;

@@ -3,8 +3,10 @@
 mod output;
 
 use clap::Subcommand;
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, PermittedKeys};
+use holdfast_client::prefix_end;
 use holdfast_client::proto::authpb::Permission;
-use holdfast_client::{Access, PermittedKeys, prefix_end};
 
 use self::output::TextAnswer;
 use crate::failure::Failure;

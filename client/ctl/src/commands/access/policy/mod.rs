@@ -5,9 +5,11 @@ mod output;
 use std::ffi::OsString;
 
 use clap::{Args, Subcommand, ValueEnum};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Limit, Switch, Tenant};
 use holdfast_client::proto::parse_size;
 use holdfast_client::proto::v1::{self, LimitStatus, PolicyResponse};
-use holdfast_client::{Error, Limit, Reason, Switch, Tenant};
+use holdfast_client::{Error, Reason};
 use rustix::process::getuid;
 
 use self::output::{Limits, Switches};

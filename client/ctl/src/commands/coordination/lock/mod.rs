@@ -20,7 +20,7 @@ use clap::Args;
 use futures::StreamExt;
 use holdfast_client::proto::etcdserverpb::RangeResponse;
 use holdfast_client::{Error, Lock};
-use holdfast_proto::text::parse_duration;
+use holdfast_proto::text::parse_seconds_or_duration;
 
 use crate::failure::{Failure, warn};
 use crate::flags::values::{bytes, ttl_s};
@@ -76,7 +76,7 @@ pub(crate) struct LockArgs {
     #[arg(long, default_value_t = 10, value_parser = ttl_s)]
     ttl: i64,
     /// Give up after this time, such as 30s, with exit code 112; 0 does not wait [default: no limit]
-    #[arg(long, value_name = "DURATION", value_parser = parse_wait)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds_or_duration)]
     wait: Option<Duration>,
     /// Command to run while the lock is held
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -137,11 +137,6 @@ async fn acquire(kept: &holdfast_client::Session, name: Vec<u8>, wait: Option<Du
     let tried = tokio::time::timeout(LAST_TRY_TIMEOUT, kept.try_lock(name.clone())).await;
     let tried = tried.map_err(|_| Failure::lock_taken("lock not acquired in time: the cluster does not answer"))?;
     tried?.ok_or_else(|| Failure::lock_taken(taken()))
-}
-
-/// A number without a unit is seconds, as in `--ttl`.
-fn parse_wait(text: &str) -> Result<Duration, String> {
-    text.trim().parse().map(Duration::from_secs).or_else(|_| parse_duration(text))
 }
 
 fn is_loss(result: &Result<(), Failure>) -> bool {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use futures::future::join_all;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::etcdserverpb::{ResponseHeader, StatusResponse};
 use holdfast_client::{Client, Code, Error, Reason};
 

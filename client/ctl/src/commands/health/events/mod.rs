@@ -6,6 +6,7 @@ mod output;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::{Event, EventsResponse};
 use holdfast_proto::text::parse_past_time;

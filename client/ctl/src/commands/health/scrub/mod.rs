@@ -9,7 +9,8 @@ use std::ffi::OsString;
 use std::io::{IsTerminal as _, Write as _};
 
 use clap::Args;
-use holdfast_client::ScrubPace;
+use holdfast_admin::ScrubPace;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::scrubbed_member::Result as MemberResult;
 use holdfast_client::proto::v1::{LastScrubResponse, ScrubResult, ScrubbedRange};
 

@@ -10,7 +10,8 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::Args;
-use holdfast_client::Diagnosis;
+use holdfast_admin::Diagnosis;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::{Availability, MigrationPhase, ReplicationStatus};
 
 use crate::failure::Failure;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use holdfast_client::Diagnosis;
+use holdfast_admin::Diagnosis;
 use holdfast_client::proto::status_text::READ_STALLED;
 use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::topology_member::Role;

@@ -1,6 +1,7 @@
 //! `status --security`: the checklist of SECURITY.md, on each member.
 
 use futures::future::join_all;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::SecurityResponse;
 
 use crate::failure::Failure;

@@ -5,6 +5,7 @@
 
 mod output;
 
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::Availability;
 
 use crate::failure::{Failure, warn};

@@ -5,6 +5,7 @@ mod output;
 use std::ffi::OsString;
 
 use clap::Args;
+use holdfast_admin::prelude::*;
 use holdfast_backup::ProgressLine;
 use holdfast_client::proto::v1::{
     ArchivedHistory, BackupProgress, HistoryRequest, KeyVersion, ReadArchivedHistoryRequest,

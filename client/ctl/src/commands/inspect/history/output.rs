@@ -2,8 +2,9 @@
 
 use holdfast_client::proto::v1::KeyVersion;
 
-use crate::commands::inspect::{value_diff, version};
+use crate::commands::inspect::version;
 use crate::failure::Failure;
+use crate::output::value_diff;
 use crate::output::{self, ByteStyle, Format, Json, Simple, Tabular, ToJson, author, lines};
 use crate::session::Session;
 

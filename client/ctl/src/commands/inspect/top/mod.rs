@@ -10,6 +10,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::Args;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::LoadRequest;
 use holdfast_client::{Client, Error};
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use holdfast_client::Tenant;
+use holdfast_admin::Tenant;
 use holdfast_client::proto::v1::{self, LoadRow, PolicyResponse};
 
 use super::sample::{By, Sample};

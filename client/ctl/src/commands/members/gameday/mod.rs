@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use futures::future::try_join_all;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::inject_fault_request::Fault;
 use holdfast_client::proto::v1::topology_member::Role;
 use holdfast_client::proto::v1::{TopologyMember, TopologyResponse};

@@ -9,9 +9,11 @@
 use std::time::Duration;
 
 use clap::Args;
+use holdfast_admin::JoinAs;
+use holdfast_admin::prelude::*;
+use holdfast_client::Reason;
 use holdfast_client::proto::reason::Cause;
 use holdfast_client::proto::v1::replication_status::Role;
-use holdfast_client::{JoinAs, Reason};
 use serde_json::{Value, json};
 
 use super::api::{Api, text};

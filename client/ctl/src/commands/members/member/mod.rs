@@ -3,8 +3,10 @@
 mod output;
 
 use clap::Subcommand;
+use holdfast_admin::JoinAs;
+use holdfast_admin::prelude::*;
+use holdfast_client::Code;
 use holdfast_client::proto::v1::topology_member::Role;
-use holdfast_client::{Code, JoinAs};
 
 use self::output::{MemberAdded, MemberChange, MemberChanged, MemberDecommissioned};
 use super::move_leader::move_leader_away;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use holdfast_admin::prelude::*;
 use holdfast_client::Client;
 use holdfast_client::proto::v1::TrafficResponse;
 

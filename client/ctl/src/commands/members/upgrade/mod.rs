@@ -10,6 +10,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::topology_member::Role;
 use holdfast_client::proto::v1::{FinishUpgradeResponse, MemberRole, TopologyMember, TopologyResponse};
 use holdfast_client::{Client, Code};

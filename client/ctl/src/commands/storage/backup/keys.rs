@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use holdfast_admin::prelude::*;
 use holdfast_backup::encryption::Key;
 use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::keyring_request::Action;

@@ -8,6 +8,7 @@ mod output;
 use std::path::{Path, PathBuf};
 
 use clap::{Subcommand, ValueEnum};
+use holdfast_admin::prelude::*;
 use holdfast_backup::ProgressLine;
 use holdfast_client::Client;
 use holdfast_client::proto::text::parse_past_time;

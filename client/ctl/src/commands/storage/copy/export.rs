@@ -7,9 +7,11 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _, Per
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use holdfast_admin::RestoreEvent;
+use holdfast_admin::prelude::*;
+use holdfast_client::Client;
 use holdfast_client::proto::reason::Cause;
 use holdfast_client::proto::v1::RestoreTarget;
-use holdfast_client::{Client, RestoreEvent};
 use rustix::fs::{FlockOperation, flock};
 
 use super::lines::{Line, LineReader, Origin};

@@ -10,10 +10,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use holdfast_admin::OtherKeys;
+use holdfast_admin::prelude::*;
+use holdfast_admin::{ImportOptions, ImportOutcome};
 use holdfast_client::proto::mvccpb::KeyValue;
-use holdfast_client::{Client, Error, ImportOptions, ImportOutcome};
+use holdfast_client::{Client, Error};
 use holdfast_proto::text::decoding;
 
+use super::configuration::{FileFormat, Load};
 use super::lines::{Line, LineReader, Origin};
 use super::output::{ImportTotals, SkippedKey};
 use super::{PaceArgs, Progress, RateLimit, bulk_client, named_file, size_of_pair, until_interrupted};
@@ -23,7 +27,11 @@ use crate::flags::values::bytes;
 use crate::session::Session;
 
 pub(crate) const HELP: &str = "\
-Each key is a line like {\"key\":\"app/mode\",\"value\":\"blue\"}. A file is checked completely before the first write.
+With --prefix, the file is a configuration in JSON, YAML or .env, which is written in one revision or not at all.
+Nested names are joined by `/`. --dry-run shows the difference.
+
+Otherwise each key is a line like {\"key\":\"app/mode\",\"value\":\"blue\"}, as `export` writes it.
+A file is checked completely before the first write.
 Keys that have their value already are skipped, so repeating the command resumes it. Nothing is deleted.
 A key with a lease is attached to it, if it exists and the key keeps its name. The keys of locks are skipped.
 Exit code 10 if any key was not imported.";
@@ -41,6 +49,15 @@ const TRUNCATED: &str = "export truncated: its line {\"end\":...} is missing; co
 pub(crate) struct ImportArgs {
     /// [default: standard input]
     file: Option<PathBuf>,
+    /// Load a configuration below this prefix, such as config/
+    #[arg(long, conflicts_with_all = ["to_prefix", "without_lease", "rate"])]
+    prefix: Option<OsString>,
+    /// Of the configuration [default: by the name of the file]
+    #[arg(long, requires = "prefix")]
+    format: Option<FileFormat>,
+    /// Also delete the keys of --prefix that the file lacks, except those with a lease; implies --overwrite
+    #[arg(long, requires = "prefix")]
+    prune: bool,
     /// Replace the values of keys that exist with another value
     #[arg(long)]
     overwrite: bool,
@@ -62,12 +79,26 @@ pub(crate) struct ImportArgs {
 
 pub(crate) async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> {
     session.printer.reject_table()?;
+    if args.file.is_none() && io::stdin().is_terminal() {
+        return Err(Failure::args("no input; name a file, or redirect standard input"));
+    }
+    let Some(prefix) = args.prefix.clone().map(bytes) else { return import_lines(session, args).await };
+    let load = Load {
+        file: named_file(args.file.as_ref()),
+        format: args.format,
+        prefix,
+        other_keys: if args.prune { OtherKeys::Prune } else { OtherKeys::Keep },
+        overwrites: args.overwrite || args.prune,
+        is_dry_run: args.dry_run,
+        timeout: args.pace.timeout,
+    };
+    load.run(session).await
+}
+
+async fn import_lines(session: &Session, args: ImportArgs) -> Result<(), Failure> {
     let mut totals = ImportTotals { is_dry_run: args.dry_run, ..ImportTotals::default() };
     let (reader, keys_total) = match named_file(args.file.as_ref()) {
         Some(path) => open_checked(path, &args)?,
-        None if args.file.is_none() && io::stdin().is_terminal() => {
-            return Err(Failure::args("no input; name a file, or redirect standard input"));
-        }
         None => (KeyReader::new(io::stdin(), "standard input".to_owned(), &args), None),
     };
     let imported = until_interrupted(write_keys(session, &args, reader, keys_total, &mut totals)).await;

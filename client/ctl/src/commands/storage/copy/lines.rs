@@ -21,7 +21,8 @@ use crate::failure::Failure;
 
 /// Far above any value that a cluster accepts. Limits the memory for an input without line breaks.
 const LINE_BYTES_MAX: u64 = 256 * 1024 * 1024;
-const EXAMPLE: &str = r#"write one object like {"key":"a","value":"b"} on each line, as `jq -c` does"#;
+const EXAMPLE: &str =
+    r#"write one object like {"key":"a","value":"b"} on each line, or add --prefix for a configuration"#;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Line {

@@ -2,7 +2,10 @@
 //!
 //! Both resume without a state file. An export continues after the last whole line of its file, at the revision in the
 //! first. An import skips the keys that have their value already. `lines` has the format.
+//!
+//! With `--prefix`, `import` loads a `configuration` instead.
 
+mod configuration;
 pub(crate) mod export;
 pub(crate) mod import;
 mod lines;

@@ -1,6 +1,6 @@
 //! Output of `export` and `import`: a line or a JSON object for each key that was not imported, then the totals.
 
-use holdfast_client::ImportOutcome;
+use holdfast_admin::ImportOutcome;
 
 use crate::output::{ByteStyle, Json, Object, Simple, Tabular, ToJson, counted, go, lines, to_json};
 

@@ -1,6 +1,7 @@
 //! `migrate cutover`: checks for clients at the source, compares, and makes attempts until the new cluster decides.
 
 use clap::Args;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::{MigrationPhase, MigrationStatus, SourceClients};
 use holdfast_client::{Client, Code, Error};
 

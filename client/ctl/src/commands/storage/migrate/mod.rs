@@ -17,6 +17,7 @@ mod tests;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use holdfast_admin::prelude::*;
 use holdfast_backup::ProgressLine;
 use holdfast_client::proto::reason::Cause;
 use holdfast_client::proto::v1::{MigrationPhase, MigrationStatus};

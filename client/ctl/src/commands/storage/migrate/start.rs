@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use holdfast_admin::prelude::*;
 use holdfast_backup::ProgressLine;
 use holdfast_client::proto::parse_size;
 use holdfast_client::proto::v1::{MigrationPhase, MigrationSource, MigrationStatus};

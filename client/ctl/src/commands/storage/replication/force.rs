@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::cluster_text;
 use holdfast_client::proto::v1::ReplicationStatus;
 use holdfast_client::proto::v1::promote_request::Force;

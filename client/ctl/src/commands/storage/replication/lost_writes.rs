@@ -1,8 +1,9 @@
 //! `replication lost-writes`. The list may be long, so only the format `table` keeps it in memory. In JSON, each write
 //! is a line, and the summary is the last one.
 
+use holdfast_admin::LostWritesEvent;
+use holdfast_admin::prelude::*;
 use holdfast_backup::ProgressLine;
-use holdfast_client::LostWritesEvent;
 use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::lost_write::Kind;
 use holdfast_client::proto::v1::{LostWrite, LostWritesSummary};

@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use futures::future::join_all;
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Switchover, SwitchoverError};
 use holdfast_client::proto::cluster_text;
 use holdfast_client::proto::v1::ReplicationStatus;
 use holdfast_client::proto::v1::replication_status::Role;
-use holdfast_client::{Client, Code, Error, Switchover, SwitchoverError};
+use holdfast_client::{Client, Code, Error};
 
 use self::force::ForceArgs;
 use self::output::{Outcome, name};

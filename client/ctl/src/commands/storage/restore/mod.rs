@@ -7,9 +7,10 @@ mod output;
 use std::ffi::OsString;
 
 use clap::Args;
+use holdfast_admin::prelude::*;
+use holdfast_admin::{KeyOutcome, PrefixRestore, RestoreEvent};
 use holdfast_backup::ProgressLine;
 use holdfast_client::proto::v1::RestoreTarget;
-use holdfast_client::{KeyOutcome, PrefixRestore, RestoreEvent};
 
 use self::output::{RestoreTotals, RestoredKey};
 use crate::failure::{Failure, warn};

@@ -1,8 +1,8 @@
 //! Output of `restore`: a line or a JSON object for each key that differs, then the totals.
 
+use holdfast_admin::{KeyDifference, KeyOutcome, RestoreSummary};
 use holdfast_client::proto::v1::RestoreTarget;
 use holdfast_client::proto::v1::restore_target::Point;
-use holdfast_client::{KeyDifference, KeyOutcome, RestoreSummary};
 
 use crate::output::{ByteStyle, Json, Object, Simple, Tabular, ToJson, counted};
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_admin::prelude::*;
 use holdfast_base::types::ScrubLimits;
 use holdfast_client::Client;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, Regions, Trace};

@@ -4,9 +4,11 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Limit, Switchover, SwitchoverError, Tenant};
 use holdfast_base::env::CrashPolicy;
 use holdfast_base::types::FeatureLevel;
-use holdfast_client::{Client, Limit, Switchover, SwitchoverError, Tenant, Update};
+use holdfast_client::{Client, Update};
 use holdfast_jepsen::nemesis::{CorruptionTarget, Fault, Stop};
 use holdfast_jepsen::testbed::FaultResult;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, Region, Regions, StoreFaults, Trace, archive, eventually};

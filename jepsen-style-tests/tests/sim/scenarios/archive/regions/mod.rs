@@ -9,7 +9,9 @@ mod switchover;
 use std::ops::Range;
 use std::time::Duration;
 
-use holdfast_client::{Client, Error, Login, LostWritesEvent, Switchover};
+use holdfast_admin::prelude::*;
+use holdfast_admin::{LostWritesEvent, Switchover};
+use holdfast_client::{Client, Error, Login};
 use holdfast_jepsen::nemesis::{FaultPlan, Scope};
 use holdfast_jepsen::report::Violation;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, Region, Regions, Trace, eventually};

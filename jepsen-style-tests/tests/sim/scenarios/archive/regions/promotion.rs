@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Access, PermittedKeys, Switch, Switchover, SwitchoverError};
 use holdfast_base::rt;
 use holdfast_base::types::MemberRole;
-use holdfast_client::{Access, AttachedKeys, Login, PermittedKeys, Switch, Switchover, SwitchoverError};
+use holdfast_client::{AttachedKeys, Login};
 use holdfast_jepsen::testbed::sim::{ClusterOptions, Region, StoreFaults, Trace};
 use holdfast_proto::v1::lost_write::Kind;
 use holdfast_proto::v1::promote_request::Force;

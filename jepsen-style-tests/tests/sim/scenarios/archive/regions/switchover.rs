@@ -4,8 +4,10 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_admin::prelude::*;
+use holdfast_admin::{Switchover, SwitchoverError};
 use holdfast_base::env::CrashPolicy;
-use holdfast_client::{Client, Switchover, SwitchoverError};
+use holdfast_client::Client;
 use holdfast_jepsen::testbed::sim::{Region, StoreFaults, Trace};
 use holdfast_proto::v1::promote_request::Force;
 use madsim::time::sleep;

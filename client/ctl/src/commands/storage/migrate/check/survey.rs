@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::{join_all, select_ok};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use holdfast_admin::prelude::*;
 use holdfast_client::proto::etcdserverpb::{AlarmMember, LeaseStatus, Member, StatusResponse};
 use holdfast_client::proto::reason::Cause;
 use holdfast_client::proto::v1::MigrationPhase;

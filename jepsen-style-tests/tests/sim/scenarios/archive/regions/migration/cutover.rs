@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::join;
+use holdfast_admin::prelude::*;
 use holdfast_jepsen::nemesis::Fault;
 use holdfast_jepsen::testbed::sim::migration::{SOURCE, TARGET};
 use holdfast_jepsen::testbed::sim::{Region, Trace};
