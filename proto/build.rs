@@ -35,6 +35,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "holdfast/archive.proto",
         "holdfast/replication.proto",
         "holdfast/migration.proto",
+        "holdfast/recovery.proto",
     ];
     for file in files {
         println!("cargo:rerun-if-changed={file}");

@@ -21,7 +21,7 @@ cargo deb --version >/dev/null 2>&1 || fail "run: cargo install --locked cargo-d
 tools='' target=() built=target/release emulator=()
 if [ "$machine" != "$(uname -m)" ]; then
     tools=$machine-linux-gnu- target=(--target "$triple") built=target/$triple/release emulator=("qemu-$machine") PGO=0
-    command -v "${tools}g++" >/dev/null && command -v "qemu-$machine" >/dev/null ||
+    type "${tools}g++" "qemu-$machine" >/dev/null 2>&1 ||
         fail "run: apt-get install g++-${machine/_/-}-linux-gnu qemu-user"
     [ -d "$(rustc --print target-libdir --target "$triple")" ] || fail "run: rustup target add $triple"
     target+=(--config "target.$triple.linker='${tools}gcc'")
@@ -39,6 +39,8 @@ ar t target/static/libstdc++.a | grep -E '^(new|del)_op' | xargs "${tools}ar" d 
 
 # Only the last crate gets these flags, so that the libraries of other builds are reused.
 static=(-C target-feature=+crt-static -L native=target/static -C link-arg=target/static/lookup.o)
+# A static program for arm64 has a fixed address anyway, and its C library reaches only 4,096 entries of the GOT.
+[ "$machine" != aarch64 ] || static+=(-C relocation-model=static)
 # The libraries of a GCC that was built for a glibc before 2.34 refer to the thread functions weakly. A static link
 # would leave these null, and RocksDB could not start a thread.
 for name in $("${tools}nm" --quiet target/static/libstdc++.a "$("${tools}gcc" -print-file-name=libgcc_eh.a)" |

@@ -6,7 +6,7 @@
 use holdfast_proto::reason::{Cause, Reason};
 use tonic::Code;
 
-/// Advice after an outage. The first cause that the error has counts. A slow login does not prove that there is no quorum.
+/// Advice after an outage. The first cause that the error has counts. A slow login proves no loss of the quorum.
 const OUTAGES: &[(Cause, &str)] = &[
     (Cause::LoginUnfinished, "; members may be busy with other logins, or have no quorum"),
     (Cause::StartWaits, "; use the endpoint of another member"),

@@ -55,6 +55,7 @@ pub(crate) async fn spawn_and_wait<T: Send + 'static>(future: impl Future<Output
 }
 
 /// Runs `work` on a thread that may block, even if the caller stops waiting. `None` if the runtime ended first.
+#[cfg(feature = "outbox")]
 pub(crate) async fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     tokio::task::spawn_blocking(work).await.ok()
 }

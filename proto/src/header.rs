@@ -66,6 +66,7 @@ answers!(
     v1::EventsResponse,
     v1::RecordEventResponse,
     v1::SecurityResponse,
+    v1::SettingsResponse,
     v1::TrafficResponse,
     v1::InjectFaultResponse,
     v1::ReplicationStatus,
@@ -80,6 +81,11 @@ answers!(
     v1::LoadResponse,
     v1::PolicyResponse,
 );
+
+// A recovery leads from one cluster to another.
+impl HasHeader for v1::RecoveryStatus {}
+impl HasHeader for v1::ListSetAsideResponse {}
+impl HasHeader for v1::DiscardResponse {}
 
 // An empty member has no cluster to describe.
 #[cfg(feature = "internal")]

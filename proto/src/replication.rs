@@ -159,6 +159,24 @@ impl ClusterReplacement {
     pub fn replaces(&self, history_id: u64) -> bool {
         history_id != 0 && self.replaced_history_ids.contains(&history_id)
     }
+
+    /// The same for a member, which may have its cluster's id, but no history yet.
+    pub fn stops(&self, cluster_id: u64, history_id: u64) -> bool {
+        self.replaces(history_id) || (history_id == 0 && self.is_recovery() && self.replaced_cluster_id == cluster_id)
+    }
+
+    /// Whether the old members join the new cluster.
+    pub fn is_recovery(&self) -> bool {
+        self.recovered_unix_ms != 0
+    }
+
+    /// Of two recoveries of one cluster that knew nothing of each other, the later one wins: its operator has declared
+    /// the other's members stopped, and its revisions are higher.
+    pub fn outranks(&self, rival: &Self) -> bool {
+        rival.is_recovery()
+            && (self.recovered_unix_ms, self.cluster_id) > (rival.recovered_unix_ms, rival.cluster_id)
+            && rival.replaced_history_ids.iter().any(|id| self.replaces(*id))
+    }
 }
 
 /// The name and id of the restored cluster.

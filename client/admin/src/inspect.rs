@@ -38,8 +38,8 @@ impl Client {
         self.unary(scan_route(self, request.serializable), request, send).await
     }
 
-    /// One page of the versions of a key, newest first. [`archived_history`](crate::Archive::archived_history) has those that
-    /// are compacted.
+    /// One page of the versions of a key, newest first. [`archived_history`](crate::Archive::archived_history) has
+    /// those that are compacted.
     pub async fn key_history(&self, request: HistoryRequest) -> Result<HistoryResponse, Error> {
         let send = |channel, request| async move { inspect_stub(self, channel).history(request).await };
         self.unary(read_route(request.serializable), request, send).await

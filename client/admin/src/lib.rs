@@ -17,10 +17,10 @@
 //! | observe a cluster | `Diagnose`, `Topology`, `Operations`, `Inspect`, `Scrub` |
 //! | change members or settings | `Bootstrap`, `Members`, `Maintenance`, `Upgrade`, `Policy`, `Users`, `Tokens` |
 //! | save and load data | `Backups`, `Archive`, `Snapshots`, `Restore`, `Copying`, `SyncPrefix` |
-//! | switch to another cluster | `Replication`, `Migration` |
+//! | switch to another cluster | `Replication`, `Migration`, `Recovery` |
 //!
-//! `Members`, `Maintenance`, `Users`, `Snapshots`, `Copying` and `SyncPrefix` also work with etcd. `Bootstrap` needs the
-//! Cargo feature `init`. Operations that report their progress have a timeout for each message, and none for the whole.
+//! `Members`, `Maintenance`, `Users`, `Snapshots`, `Copying` and `SyncPrefix` also work with etcd. `Bootstrap` needs
+//! the Cargo feature `init`. Operations that report their progress have a timeout for each message, and no other.
 
 #![warn(missing_docs)]
 #![expect(async_fn_in_trait, reason = "only `Client` implements the traits, and its futures are known to be `Send`")]
@@ -37,6 +37,7 @@ mod maintenance;
 mod migration;
 mod operations;
 mod policy;
+mod recovery;
 mod replication;
 mod restore;
 mod scrub;
@@ -57,6 +58,7 @@ pub use maintenance::Maintenance;
 pub use migration::Migration;
 pub use operations::Operations;
 pub use policy::{Limit, Policy, Switch, Tenant};
+pub use recovery::Recovery;
 pub use replication::switchover::{Switched, Switchover, SwitchoverError};
 pub use replication::{LostWritesEvent, Replication};
 pub use restore::copy::{Copying, ImportOptions, ImportOutcome, PrefixExport};
@@ -74,7 +76,7 @@ pub mod prelude {
     pub use crate::Bootstrap as _;
     pub use crate::{
         Archive as _, Backups as _, Copying as _, Diagnose as _, Inspect as _, Maintenance as _, Members as _,
-        Migration as _, Operations as _, Policy as _, Replication as _, Restore as _, Scrub as _, Snapshots as _,
-        SyncPrefix as _, Tokens as _, Topology as _, Upgrade as _, Users as _,
+        Migration as _, Operations as _, Policy as _, Recovery as _, Replication as _, Restore as _, Scrub as _,
+        Snapshots as _, SyncPrefix as _, Tokens as _, Topology as _, Upgrade as _, Users as _,
     };
 }

@@ -7,7 +7,7 @@ use holdfast_proto::v1::inject_fault_request::Fault;
 use holdfast_proto::v1::operations_client::OperationsClient;
 use holdfast_proto::v1::{
     EventsRequest, EventsResponse, InjectFaultRequest, RecordEventRequest, SecurityRequest, SecurityResponse,
-    TrafficRequest, TrafficResponse,
+    SettingsRequest, SettingsResponse, TrafficRequest, TrafficResponse,
 };
 
 use holdfast_client::internal::Route;
@@ -60,6 +60,15 @@ impl Client {
     pub async fn security_checks(&self, endpoint: &str) -> Result<SecurityResponse, Error> {
         let send = |channel, request| async move { OperationsClient::new(channel).security(request).await };
         self.unary(Route::at(RequestKind::Read, endpoint), SecurityRequest {}, send).await
+    }
+
+    /// The settings and certificates of the member at `endpoint`. Needs the role `holdfast:operator`.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if that member does not answer.
+    pub async fn member_settings(&self, endpoint: &str) -> Result<SettingsResponse, Error> {
+        let send = |channel, request| async move { OperationsClient::new(channel).settings(request).await };
+        self.unary(Route::at(RequestKind::Read, endpoint), SettingsRequest {}, send).await
     }
 
     /// Injects a fault into the member at `endpoint`. It ends after three seconds unless the call is repeated.

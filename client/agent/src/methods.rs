@@ -85,7 +85,7 @@ impl Method {
             | ("holdfast.v1.Inspect", _)
             | ("holdfast.v1.Policy", "Get")
             | ("holdfast.v1.Backup", "List" | "FindRevision" | "ReadKeys" | "ReadHistory")
-            | ("holdfast.v1.Replication", "LostWrites") => Self::Stream(Stream::Read),
+            | ("holdfast.v1.Replication" | "holdfast.v1.Recovery", "LostWrites") => Self::Stream(Stream::Read),
             _ => Unary::of(service, method).map_or(Self::Stream(Stream::Once), Self::Unary),
         }
     }
@@ -122,7 +122,7 @@ impl Unary {
             | ("holdfast.v1.Migration" | "holdfast.v1.Replication", "Status")
             | ("holdfast.v1.Topology", "Topology" | "Describe")
             | ("holdfast.v1.Scrub", "Last")
-            | ("holdfast.v1.Operations", "Events" | "Traffic" | "Security")
+            | ("holdfast.v1.Operations", "Events" | "Traffic" | "Security" | "Settings")
             | ("grpc.health.v1.Health", "Check") => Self::Local,
             _ => return None,
         })

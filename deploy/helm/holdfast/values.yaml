@@ -45,11 +45,14 @@ tls:
   peer:
     # Cannot be changed after the installation.
     enabled: true
+    # The numbers of the chart's own CAs. All are trusted, and the first one issues. See docs/start/helm.md#changing-a-ca.
+    cas: [1]
     issuerRef: {}
     existingSecret: ""
   client:
     # On unless it is false. A release that has it off must set it.
     enabled: null
+    cas: [1]
     issuerRef: {}
     existingSecret: ""
     # More host names for the servers' certificate.

@@ -13,7 +13,7 @@ cd "$(dirname "$0")/../../.."
 
 readonly here=jepsen-style-tests/compat/helm chart=deploy/helm/holdfast
 readonly all_steps=(render placement secure template region migrate
-    install drill leader volume upgrade scale drain zone pods snapshot quorum restore)
+    install drill leader volume upgrade scale drain zone pods settings recover snapshot quorum restore)
 export BIN=${BIN:-target/debug} KUBE_DIR=$PWD/target/helm-test PATH=$PATH:$PWD/target/tools
 results=()
 

@@ -248,6 +248,45 @@ step_snapshot() {
     eventually 60 ctl backup now
 }
 
+step_recover() {
+    local id
+    id=$(cluster_id)
+    ctl move-leader holdfast-2
+    lose_volumes holdfast-{0,1}
+    serves_nothing holdfast-{0,1}
+    prints 'It serves' ctl recover --yes
+    all_ready
+    measure "lose two volumes, recover from the third"
+    upgrade "${wait[@]}"
+    [ "$(cluster_id)" != "$id" ] || fail "the ConfigMap has the old cluster"
+
+    eventually 60 ctl backup now
+    lose_volumes holdfast-{0,1,2}
+    serves_nothing holdfast-{0,1,2}
+    prints 'no member has data' ctl recover --yes
+    all_ready
+    LOSS_MS=$archive_loss_ms measure "lose all volumes, recover from the archive"
+    upgrade "${wait[@]}"
+}
+
+step_settings() {
+    local before cas=(1 '1,2' '2,1' 2) shown=('' 'by ones from CA2' 'remove CA1' 'Next step: none;') step
+    before=$(uids holdfast-{0,1,2})
+    prints 'Failed|failed' helm upgrade holdfast "$chart" --reuse-values --set config.max-txn-opps=200 "${wait[@]}"
+    prints max-txn-opps kubectl logs "$(job)" --container config-check
+    for step in 1 2 3; do
+        upgrade --set "tls.peer.cas={${cas[step]}}" "${wait[@]}"
+        eventually 180 prints "${shown[step]}" ctl config certificates
+        eventually 180 all_have_same_cas
+    done
+    [ "$(uids holdfast-{0,1,2})" = "$before" ] || fail "a member was restarted"
+    measure "a typo, and a new CA"
+}
+
+all_have_same_cas() {
+    [ "$(ctl config certificates | awk '$1 ~ /^holdfast-/ { $1 = $3 = ""; print }' | sort -u | wc -l)" = 1 ]
+}
+
 # Leaves the cluster without a quorum, for `restore`.
 step_quorum() {
     local away emptied
@@ -303,6 +342,12 @@ step_secure() {
     prints '^value$' "${in_pod[@]}" env HOLDFASTCTL_USER= holdfastctl get key
     prints CertificateRequired "${in_pod[@]}" env -u HOLDFASTCTL_CERT -u HOLDFASTCTL_KEY holdfastctl get key
     helm test safe
+
+    "${in_pod[@]}" holdfastctl move-leader safe-holdfast-2
+    lose_volumes safe-holdfast-{0,1}
+    eventually 120 prints 'Source: .* safe-holdfast-2' "${in_pod[@]}" holdfastctl recover --dry-run
+    "${in_pod[@]}" holdfastctl recover --yes
+    eventually 120 prints '^value$' "${in_pod[@]}" holdfastctl get key
     helm uninstall safe --wait
 }
 

@@ -68,8 +68,8 @@ fn requests_across_zones_take_at_least_a_round_trip() {
 #[test]
 fn pages_watchers_and_idle_cluster_are_measured() {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    let options = "workloads --only holdfast --workload first-page,watch,idle,counter --clients 4 --keys 600 --rounds 1 \
-                   --warm-up 0 --seconds 0.2";
+    let options = "workloads --only holdfast --workload first-page,watch,idle,counter --clients 4 --keys 600 \
+                   --rounds 1 --warm-up 0 --seconds 0.2";
     let runs = &bench(options, folder)["runs"];
     let [pages, watchers, idle, counter] = [0, 1, 2, 3].map(|at| &runs[at]["measured"]);
     assert!(pages["latency"]["max_us"].as_u64() > Some(0), "{pages}");

@@ -10,7 +10,6 @@ mod connections;
 mod differential;
 mod dropin;
 mod etcdctl;
-mod extended_puts;
 mod histories;
 mod inspect;
 mod jepsen;

@@ -130,6 +130,8 @@ fn run_scenario(mutant: ActiveMutant, seed: u64) -> Option<sim::ScenarioRun> {
         "init-with-member-away" => run!(joining::lost_cluster),
         "restore-leaves-no-mark" => run!(archive::replaced::replaced_through_archive),
         "successor-ignored" => run!(archive::replaced::replaced_at_peer_url),
+        "worse-survivor-chosen" => run!(archive::recovery::from_survivor),
+        "recovered-cluster-serves-at-once" => run!(archive::recovery::step_back),
         "first-member-serves-alone" => run!(joining::first_member_alone),
         "decommissioned-name-joins" => run!(joining::grow_and_shrink),
         "import-keeps-rows" => run!(following::gap),

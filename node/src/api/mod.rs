@@ -47,6 +47,7 @@ mod write;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use holdfast_proto::archive::archiver_server::ArchiverServer;
 use holdfast_proto::etcdserverpb::auth_server::AuthServer;
 use holdfast_proto::etcdserverpb::cluster_server::ClusterServer;
@@ -61,6 +62,7 @@ use holdfast_proto::peer::peer_server::PeerServer;
 use holdfast_proto::peer::proxy_server::ProxyServer;
 use holdfast_proto::peer::raft_server::RaftServer;
 use holdfast_proto::peer::repair_server::RepairServer;
+use holdfast_proto::v1::SettingsResponse;
 use holdfast_proto::v1::backup_server::BackupServer;
 use holdfast_proto::v1::guarded_kv_server::GuardedKvServer;
 use holdfast_proto::v1::inspect_server::InspectServer;
@@ -68,6 +70,7 @@ use holdfast_proto::v1::members_server::MembersServer;
 use holdfast_proto::v1::migration_server::MigrationServer;
 use holdfast_proto::v1::operations_server::OperationsServer;
 use holdfast_proto::v1::policy_server::PolicyServer;
+use holdfast_proto::v1::recovery_server::RecoveryServer;
 use holdfast_proto::v1::replication_server::ReplicationServer;
 use holdfast_proto::v1::scrub_server::ScrubServer;
 use holdfast_proto::v1::tokens_server::TokensServer;
@@ -92,6 +95,7 @@ pub use call::authenticator::FromGateway;
 pub use call::client_kind::ClientKind;
 pub use etcd::snapshot_stream::remove_leftover_checkpoints;
 pub use grpc_status::starting;
+pub use holdfast::recovery::{Answer, Recover, SendWrites};
 pub use peer::gate::{PeerGate, not_proven};
 pub use proxy::{InboundCalls, client_address};
 pub use wire::large_response::EncodedResponse;
@@ -148,9 +152,11 @@ pub struct ApiOptions {
     /// `None` if the member does not archive.
     pub archiver: Option<Archiver>,
     pub replicator: Arc<Replicator>,
+    pub recovery: Arc<dyn Recover>,
     pub monitor: Monitor,
     pub allows_gameday: bool,
     pub security: SecurityChecks,
+    pub settings: SettingsReport,
     /// `None` if spans are not exported.
     pub tracer: Option<rt::Tracer>,
     /// For reading checkpoint files.
@@ -163,6 +169,9 @@ pub struct ApiOptions {
 
 /// Returns the name of each check, and what is wrong, if anything. Blocks.
 pub type SecurityChecks = Arc<dyn Fn() -> Vec<(&'static str, Option<String>)> + Send + Sync>;
+
+/// Returns the answer to Settings, without its header.
+pub type SettingsReport = Arc<dyn Fn() -> BoxFuture<'static, SettingsResponse> + Send + Sync>;
 
 /// The gRPC services for clients.
 pub struct ClientServices {
@@ -227,6 +236,7 @@ pub fn client_services(options: &ApiOptions) -> ClientServices {
         .add_service(configured!(backup))
         .add_service(configured!(replication).max_decoding_message_size(MEMBER_REQUEST_BYTES_MAX))
         .add_service(configured!(MigrationServer::new(holdfast::migration::MigrationService::new(&context, options))))
+        .add_service(configured!(RecoveryServer::new(holdfast::recovery::RecoveryService::new(&context, options))))
         .add_service(configured!(operations))
         .add_service(configured!(InspectServer::new(holdfast::inspect::InspectService::new(&context, options))))
         .add_service(configured!(health));

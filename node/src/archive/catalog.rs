@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_base::rt;
+use holdfast_base::types::{LogId, Revision};
 use holdfast_proto::archive::{Drill, LogEnd, Pruned};
 use holdfast_proto::v1::{ArchiveInspection, ArchiveListing, DrillReport, RestorableRange};
 
@@ -50,6 +51,16 @@ pub struct Catalog {
     bytes: u64,
     /// A lower bound of the store's clock.
     pub(super) newest_unix_ms: u64,
+}
+
+/// How far a restore of the newest state gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ArchiveEnd {
+    pub last: LogId,
+    /// 0 if only a replay can determine it.
+    pub revision: Revision,
+    /// Of the last write.
+    pub unix_ms: u64,
 }
 
 /// Log entries that a restore from the base before them would need.
@@ -241,6 +252,21 @@ impl Archive {
     pub async fn list_segments(&self) -> Result<Vec<SegmentEntry>, ArchiveError> {
         let objects = self.list(LOG).await?;
         Ok(rt::spawn_blocking(move || Catalog::sort(objects).segments).await?)
+    }
+
+    /// `None` without a base. Reads the last segment.
+    pub async fn end(&self, catalog: &Catalog) -> Result<Option<ArchiveEnd>, ArchiveError> {
+        let Some(base) = catalog.bases.last() else { return Ok(None) };
+        let Some(entry) = catalog.cover(base.info.index, &BTreeSet::new()).pop() else {
+            let (revision, unix_ms) = (Revision(base.info.revision), base.leader_unix_ms());
+            return Ok(Some(ArchiveEnd { last: base.log_id(), revision, unix_ms }));
+        };
+        let segment = self.get_segment(&entry.object.key).await?;
+        Ok(Some(ArchiveEnd {
+            last: LogId { term: segment.last().term, index: segment.last().index },
+            revision: segment.revision.unwrap_or_default(),
+            unix_ms: segment.leader_unix_ms().unwrap_or(entry.object.modified_unix_ms),
+        }))
     }
 
     /// The bases, and what can be restored from them. Reads the last segment of each range.

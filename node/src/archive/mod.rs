@@ -41,11 +41,11 @@ mod verify;
 
 use std::time::Duration;
 
-pub use archiver::{ArchiveSettings, Archiver, ArchiverDeps, Scratch};
+pub use archiver::{ArchiveSettings, Archiver, ArchiverDeps, RESERVED_BYTES, Scratch};
 pub use base::{Base, BaseSource};
-pub use catalog::{Catalog, SegmentEntry};
+pub use catalog::{ArchiveEnd, Catalog, SegmentEntry};
 pub use encryption::{ArchiveStore, KeySources, read_key_file};
-pub use epochs::{EpochEntry, RelatedTimeline};
+pub use epochs::{EpochEntry, Liveness, OBSERVATION_TIME, RelatedTimeline};
 pub use error::ArchiveError;
 pub use objects::Archive;
 pub use progress::Progress;

@@ -128,6 +128,12 @@ fn is_before(base: &Base, stop: Stop) -> bool {
     }
 }
 
+impl Catalog {
+    pub fn has_base_before(&self, target: RestoreTarget) -> bool {
+        self.bases.iter().any(|base| is_before(base, target.into()))
+    }
+}
+
 impl Archive {
     /// A time after the archive's end, and `latest`, give the last state that the archive can prove. Any other target
     /// is reached exactly, or the error names the last provable point. The caller clears the workspace, also after an

@@ -66,6 +66,7 @@ pub fn run() -> ExitCode {
     let code = match matches.subcommand() {
         Some(("serve", matches)) => serve::run(matches),
         Some(("agent", matches)) => agent::run(matches),
+        Some(("config", matches)) => serve::check::run(matches),
         Some(("dev", matches)) => dev::run(matches),
         Some(("restore", matches)) => restore::run(matches),
         Some(("snapshot", matches)) => snapshot::run(matches),
@@ -100,6 +101,7 @@ fn command() -> Command {
         .arg_required_else_help(true)
         .subcommand(serve_command())
         .subcommand(agent::command())
+        .subcommand(serve::check::command())
         .subcommand(dev::command())
         .subcommand(restore::command())
         .subcommand(snapshot::command())
@@ -110,15 +112,13 @@ fn command() -> Command {
 }
 
 fn serve_command() -> Command {
-    Command::new("serve")
+    with_settings(Command::new("serve"))
         .about("Run one member of a cluster")
         .long_about(
             "Run one member of a cluster.\n\nEach flag is also an environment variable, HOLDFAST_<NAME> or \
              ETCD_<NAME> (upper case, underscores), and a key of the --config-file. Flags override the environment, \
              the environment overrides the file; HOLDFAST_ overrides ETCD_.",
         )
-        .args_override_self(true)
-        .arg(Arg::new("config-file").long("config-file").value_name("FILE").help("YAML, with the flags' names as keys"))
         .arg(
             Arg::new(serve::STOP_WITH_PARENT)
                 .long(serve::STOP_WITH_PARENT)
@@ -126,6 +126,12 @@ fn serve_command() -> Command {
                 .hide(true)
                 .help("Stop when standard input ends"),
         )
+}
+
+fn with_settings(command: Command) -> Command {
+    command
+        .args_override_self(true)
+        .arg(Arg::new("config-file").long("config-file").value_name("FILE").help("YAML, with the flags' names as keys"))
         .args(CompatMode::Holdfast.settings().map(text_arg))
 }
 

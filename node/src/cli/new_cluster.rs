@@ -80,12 +80,12 @@ impl NewMember {
         let given =
             CLUSTER_FLAGS.into_iter().filter(|name| matches.value_source(name) == Some(ValueSource::CommandLine));
         let flags: Vec<_> = given.filter_map(|name| Some((name, text(matches, name)?))).collect();
-        let config = serve::configure(CompatMode::Holdfast, &flags, &serve::environment(), Some(file));
+        let config = holdfast_node::config::configure(CompatMode::Holdfast, &flags, &serve::environment(), Some(file));
         let settings = config.map_err(|error| error.to_string())?.settings;
         // Each member would become a cluster of its own.
         if !settings.join_urls.is_empty() && !matches.try_get_one::<bool>("list").is_ok_and(|it| it == Some(&true)) {
             return Err(
-                "members with `join` are restored by `holdfastctl init`; see docs/runbooks/cluster-lost.md".to_owned()
+                "members with `join` are restored by `holdfastctl init`; see docs/runbooks/recover.md".to_owned()
             );
         }
         if settings.role == MemberRole::Witness {
@@ -138,6 +138,7 @@ pub async fn restore(matches: &ArgMatches, io: &Io, backup: Backup, to: &Destina
         feature_level: FeatureLevel::SUPPORTED,
         root_password_hash: None,
         replaced_history_ids: Vec::new(),
+        recovery: None,
     };
     let dirs: Vec<&Path> = to.data_dirs.iter().map(|(_, dir)| dir.as_path()).collect();
     let user = become_owner_of(&dirs).map_err(|error| format!("change to the directory's owner failed: {error}"))?;

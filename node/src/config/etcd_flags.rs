@@ -183,12 +183,6 @@ pub const ETCD_ONLY_FLAGS: &[EtcdFlag] = &[
     },
     ignored(VALUE, "feature-gates", "no feature gates"),
     ignored(VALUE, "downgrade-check-time", "no downgrades: the data has one format"),
-    rejected(
-        SWITCH,
-        "force-new-cluster",
-        "start a quorum of the members, or save a snapshot from a surviving one and create a new cluster with \
-         holdfast snapshot restore",
-    ),
     ignored(SWITCH, "unsafe-no-fsync", "every write is synced"),
 ];
 

@@ -142,6 +142,9 @@ pub(super) struct ClusterFlags {
     /// Replace this member by a new one if its vote or log is lost and the others have a leader
     #[arg(long, default_value_t = true)]
     pub auto_rejoin: Switch,
+    /// Without a quorum, go on as the only member, once; `holdfastctl recover` does more
+    #[arg(long, default_value_t = false)]
+    pub force_new_cluster: Switch,
     /// Time between the comparisons of all members' data that this member starts as leader; 0: never
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     #[arg(default_value = duration_text(ScrubLimits::default().interval))]

@@ -26,6 +26,7 @@ mod file;
 mod flags;
 mod http_access;
 mod initial_cluster;
+mod load;
 mod logging;
 mod placement;
 pub mod resolve;
@@ -40,6 +41,7 @@ use std::path::PathBuf;
 
 pub use compat_mode::CompatMode;
 pub use etcd_flags::{ETCD_ONLY_FLAGS, EtcdFlag, EtcdFlagPolicy, FlagLookup, look_up_flag};
+pub use load::{configure, configure_again};
 pub use logging::traces_endpoint;
 pub use resolve::resolve;
 pub use sources::{RawValue, Source, Sources, config_file_of};

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use holdfast_proto::v1::settings_response::Setting;
+
 use super::archive::KEY_SETTINGS;
 use super::compat_mode::CompatMode;
 use super::etcd_flags::{ETCD_ONLY_FLAGS, EXPERIMENTAL_PREFIX, FlagLookup, look_up_flag};
@@ -32,6 +34,7 @@ pub struct RawValue {
 pub struct Sources {
     compat_mode: CompatMode,
     values: BTreeMap<&'static str, RawValue>,
+    file: Option<PathBuf>,
     warnings: Vec<String>,
 }
 
@@ -43,7 +46,7 @@ impl Sources {
         environment: &BTreeMap<String, String>,
         file: Option<(&Path, &str)>,
     ) -> Result<Self, ConfigError> {
-        let mut sources = Self { compat_mode, values: BTreeMap::new(), warnings: Vec::new() };
+        let mut sources = Self { compat_mode, values: BTreeMap::new(), file: None, warnings: Vec::new() };
         if compat_mode == CompatMode::Etcd
             && let Some((path, contents)) = file
         {
@@ -85,6 +88,7 @@ impl Sources {
     }
 
     fn add_file(&mut self, path: &Path, contents: &str) -> Result<(), ConfigError> {
+        self.file = Some(path.to_owned());
         let read = file::read(self.compat_mode, path, contents)?;
         self.warnings.extend(read.warnings);
         for (name, text) in read.values {
@@ -149,6 +153,32 @@ impl Sources {
 
     pub fn compat_mode(&self) -> CompatMode {
         self.compat_mode
+    }
+
+    pub(super) fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
+    }
+
+    pub(super) fn with_file_contents(&self, contents: &str) -> Result<Self, ConfigError> {
+        let mut sources = self.clone();
+        sources.values.retain(|_, given| !matches!(given.source, Source::File(_)));
+        self.file.iter().try_for_each(|path| sources.add_file(path, contents)).map(|()| sources)
+    }
+
+    /// All settings that have an effect, in the order of the table.
+    pub fn effective(&self) -> Vec<Setting> {
+        let describe = |setting: FlagSpec| {
+            let default = setting.arg.get_default_values().first().map(|it| it.to_string_lossy().into_owned());
+            let given = self.values.get(setting.name);
+            let origin = given.map(|given| match &given.source {
+                Source::Flag => "flag".to_owned(),
+                Source::Environment(variable) => variable.clone(),
+                Source::File(path) => path.display().to_string(),
+            });
+            let value = given.map(|given| given.text.clone()).or(default).unwrap_or_default();
+            Setting { name: setting.name.to_owned(), value, origin: origin.unwrap_or_default() }
+        };
+        self.compat_mode.settings().filter(|setting| !setting.has_no_effect()).map(describe).collect()
     }
 
     /// In the order of the table.

@@ -348,8 +348,7 @@ fn unsupported_etcd_flags_are_warned_about_or_rejected() {
     }
     // `false` and `off` match the behaviour here.
     assert_eq!(as_etcd(&[("force-new-cluster", "false"), ("proxy", "off")]).unwrap().warnings, Vec::<String>::new());
-    let error_text = as_etcd(&[("force-new-cluster", "true")]).unwrap_err().to_string();
-    assert!(error_text.contains("--force-new-cluster") && error_text.contains("snapshot restore"), "{error_text}");
+    assert!(as_etcd(&[("force-new-cluster", "true")]).unwrap().settings.forces_new_cluster);
 }
 
 const HTTPS: (&str, &str) = ("listen-client-urls", "https://127.0.0.1:2379");

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use holdfast_base::memory::MemoryBudget;
 use holdfast_base::rt;
-use holdfast_base::types::MemberId;
+use holdfast_base::types::{Condition, MemberId};
 use holdfast_proto::{peer, v1};
-use holdfast_store::state;
+use parking_lot::Mutex;
 
 use crate::health::Health;
 use crate::member::Deadline;
@@ -18,11 +18,29 @@ const REMOVAL_TIMEOUT_MS: u64 = 500;
 /// How long a member has to answer before it may be replaced.
 const RUNNING_TIMEOUT_MS: u64 = 2_000;
 
+/// What only the answers need.
+pub(super) struct Reported {
+    /// The state last reported to a peer, and since when.
+    state: Mutex<(&'static str, rt::Instant)>,
+    /// See [`Health::set_file_error`].
+    file_error: Mutex<Option<String>>,
+    recovery: Mutex<peer::RecoveryStanding>,
+}
+
+impl Reported {
+    pub(super) fn new() -> Self {
+        Self { state: Mutex::new(("", rt::now())), file_error: Mutex::default(), recovery: Mutex::default() }
+    }
+}
+
 impl Health {
     /// Answers a status request. Also records the incarnation of an initial member.
     pub async fn answer_hello(&self, request: peer::HelloRequest) -> peer::HelloResponse {
         if request.is_for_status {
             return self.hello_for_status().await;
+        }
+        if request.is_for_recovery {
+            return self.hello_for_recovery();
         }
         // Read before the list, because a joining member trusts the list with the highest index.
         let applied_index = self.member.replica().applied().index;
@@ -69,7 +87,7 @@ impl Health {
 
     /// Peers query the state every second, so its age is about that exact.
     fn state_with_age(&self) -> (&'static str, Duration) {
-        let (state, mut reported) = (self.conditions().state_name(), self.reported_state.lock());
+        let (state, mut reported) = (self.conditions().state_name(), self.reported.state.lock());
         if reported.0 != state {
             *reported = (state, rt::now());
         }
@@ -119,7 +137,7 @@ impl Health {
                 .unwrap_or_default(),
             witness_purged_index: if self.member.is_witness() { status.purged_index } else { 0 },
             overloaded_ms: self.overloaded_for().map(|time| time.as_millis() as u64),
-            replacement: self.replacement(),
+            replacement: self.member.replacement(),
             memory: Some(memory_to_wire(&self.member.limits().memory)),
             ..Default::default()
         }
@@ -130,14 +148,18 @@ impl Health {
         peer::HelloResponse { reconnect_failures, settings, ..self.hello(&self.member.members()) }
     }
 
-    /// For the members of the clusters that this one has replaced, which may still call its addresses.
-    fn replacement(&self) -> Option<peer::ClusterReplacement> {
-        let replaced_history_ids = state::replaced_history_ids(&*self.member.store().engine().view()).ok()?;
-        (!replaced_history_ids.is_empty()).then(|| peer::ClusterReplacement {
-            cluster_id: self.member.peers().cluster().0,
-            cluster_name: self.member.cluster_name().to_owned(),
-            replaced_history_ids,
-        })
+    fn hello_for_recovery(&self) -> peer::HelloResponse {
+        let replica = self.member.replica();
+        // After a snapshot, the state is ahead of the log.
+        let last = replica.log().last().unwrap_or_default().max(replica.applied());
+        let is_outsider = self.has(Condition::Joining) || self.has(Condition::Removed);
+        let recovery =
+            Some(peer::RecoveryStanding { last_log: Some(last.into()), is_outsider, ..*self.reported.recovery.lock() });
+        peer::HelloResponse { recovery, ..self.hello(&self.member.members()) }
+    }
+
+    pub fn set_recovery_standing(&self, standing: peer::RecoveryStanding) {
+        *self.reported.recovery.lock() = standing;
     }
 
     pub async fn query_status(&self, id: MemberId, deadline: Deadline) -> Option<peer::HelloResponse> {
@@ -162,11 +184,11 @@ impl Health {
 
     /// Why the last check of this member's files failed, for `status`.
     pub fn set_file_error(&self, error: Option<String>) {
-        *self.file_error.lock() = error;
+        *self.reported.file_error.lock() = error;
     }
 
     pub fn file_error(&self) -> String {
-        self.file_error.lock().clone().unwrap_or_default()
+        self.reported.file_error.lock().clone().unwrap_or_default()
     }
 }
 

@@ -61,10 +61,7 @@ pub struct Health {
     has_first_revision: AtomicBool,
     /// The same for [`Health::awaited_initial_level`].
     has_initial_level: AtomicBool,
-    /// The state last reported to a peer, and since when.
-    reported_state: Mutex<(&'static str, rt::Instant)>,
-    /// See [`Health::set_file_error`].
-    file_error: Mutex<Option<String>>,
+    reported: hello::Reported,
     records_level: Mutex<idempotency_records::RecordsLevel>,
     view: ClusterView,
     reconnects: view::reconnects::Reconnects,
@@ -88,8 +85,7 @@ impl Health {
             has_joined: (has_joined && !member.is_below_minimum_level()).into(),
             has_first_revision: false.into(),
             has_initial_level: false.into(),
-            reported_state: Mutex::new(("", rt::now())),
-            file_error: Mutex::default(),
+            reported: hello::Reported::new(),
             view: ClusterView::new(member.timing().answer_timeout()),
             reconnects: view::reconnects::Reconnects::default(),
             records_level: Mutex::default(),

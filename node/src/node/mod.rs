@@ -11,7 +11,8 @@
 //! ```
 //!
 //! A new member starts with `bootstrap/`, and a restarted one with `rejoin.rs`. `startup/` answers on the ports
-//! meanwhile. `first_state/` and `offline/` work on the directory of a member that does not run.
+//! meanwhile. `first_state/` and `offline/` work on the directory of a member that does not run. `recovery/` leads
+//! from a cluster to its successor.
 //!
 //! A node that cannot start safely does not start: the error contains the file, what is wrong, and what to do.
 
@@ -21,13 +22,13 @@ pub(crate) mod data_dir;
 mod error;
 pub mod first_state;
 pub mod io;
-mod jwt_keys;
 pub(crate) mod listeners;
 mod log_damage;
 mod lost_terms;
 #[cfg(not(madsim))]
 mod offline;
 mod open;
+mod recovery;
 mod rejoin;
 mod self_replacement;
 pub mod settings;
@@ -81,7 +82,7 @@ use listeners::{Listeners, PortOptions, RunningServers, ServerBuilder, self_sign
 use open::{OpenContext, OpenedData, ResolvedIdentity, open_all, resolve_identity};
 use startup::ports::StartupPorts;
 use startup::router::SwappableRouter;
-use startup::{publish, replaced};
+use startup::{jwt_keys, publish, replaced};
 
 /// Whether the data directory belongs to a member, which ran before or was restored from a snapshot file. A directory
 /// that cannot be read is reported when the node starts.
@@ -121,7 +122,11 @@ async fn open_member(
         replaced::StoppedMember { settings, io, resolved: &resolved, acknowledged: &acknowledged, router, status };
     stopped.check_file().await?;
     let context = OpenContext { resolved: &resolved, network, status, metrics: &early_metrics.repair };
-    let opened = open_all(settings, io, context).await?;
+    let opened = tokio::select! {
+        biased;
+        opened = open_all(settings, io, context) => opened?,
+        never = Box::pin(stopped.watch_peers(dial)) => never,
+    };
     let peers = PeerPool::new(
         resolved.identity.cluster,
         (resolved.identity.member, settings.role),
@@ -136,6 +141,7 @@ async fn open_member(
     } else {
         peers.set_addresses(resolved.joined_addresses.clone());
     }
+    Box::pin(recovery::fencing::stop_old_cluster(&stopped, dial, &opened)).await;
     Ok((resolved, opened, peers))
 }
 
@@ -200,6 +206,7 @@ impl Node {
         // other.
         let startup = StartupPorts::new();
         let early_metrics = EarlyMetrics::default();
+        let report = settings.report(&tls, &io.disk);
         tls.watch(&early_metrics.tls, &io.halt);
         let options = PortOptions::new(&settings.limits, settings.keepalive, &early_metrics.connections);
         let mut clients = ServerBuilder::new(&io.halt);
@@ -210,7 +217,7 @@ impl Node {
         let mut peer_port = ServerBuilder::new(&io.halt);
         let pages = gateway::PageRules::new(&gateway::HttpAccess::default(), &settings.advertise_peer_urls);
         peer_port.add_all(listeners.peer, &options.peer, &pages.guard(dial.proofs().answer_dialbacks(router.routes())));
-        let tokens = jwt_keys::read(&settings.auth.tokens, &io).await?;
+        let tokens = jwt_keys::read(&settings.auth.tokens, &io.disk).await?;
         if !settings.join_urls.is_empty() {
             settings = Box::pin(self_join::run(settings, &io, (&dial, &router), &startup)).await?;
         }
@@ -224,9 +231,10 @@ impl Node {
         let metrics = node_metrics(&settings, &resolved.identity, &early_metrics);
         let (components, purge_hold) = build(&settings, &io, (&resolved, peers), opened, locks, &metrics).await?;
         let (archiver, replicator) = start_archives(&settings, &io, &components, purge_hold).await;
+        let recovery = recovery::start_with(&settings, &io, &dial, (&components, archiver.clone(), &replicator));
 
-        let parts = (&components, archiver.clone(), replicator);
-        let options = api_options(&settings, &io, parts, &metrics, (tokens, access), stopping_seen);
+        let parts = (&components, archiver.clone(), replicator, recovery);
+        let options = api_options(&settings, &io, parts, &metrics, (tokens, access, report), stopping_seen);
         let inbound_calls = open_ports(&options, &settings, (&router, startup), resolved.first_members).await?;
         let (ready_sender, ready) = rt::watch::channel(false);
         let publish = publish::run(components.clone(), settings, ready_sender);
@@ -308,9 +316,14 @@ async fn open_journal(settings: &Settings, io: &Io) {
 fn api_options(
     settings: &Settings,
     io: &Io,
-    (components, archiver, replicator): (&Components, Option<Archiver>, Arc<Replicator>),
+    (components, archiver, replicator, recovery): (
+        &Components,
+        Option<Archiver>,
+        Arc<Replicator>,
+        Arc<dyn api::Recover>,
+    ),
     metrics: &Metrics,
-    (tokens, peer_port): (TokenProvider, PeerPortAccess),
+    (tokens, peer_port, report): (TokenProvider, PeerPortAccess, api::SettingsReport),
     stopping: rt::watch::Receiver<bool>,
 ) -> api::ApiOptions {
     api::ApiOptions {
@@ -322,6 +335,7 @@ fn api_options(
         components: components.clone(),
         archiver,
         replicator,
+        recovery,
         monitor: journal::Monitor::start(
             &components.member,
             io.journal.clone(),
@@ -329,6 +343,7 @@ fn api_options(
         ),
         allows_gameday: settings.allows_gameday,
         security: settings.security_checks(&io.disk),
+        settings: report,
         tracer: io.tracer.clone(),
         disk: Arc::clone(&io.disk),
         watch_progress_interval: settings.watch_progress_interval,

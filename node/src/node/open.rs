@@ -26,9 +26,10 @@ use super::data_dir::identity::{IdentityError, NodeIdentity};
 use super::data_dir::known_peers;
 use super::first_state::marker;
 use super::log_damage::report_unapplied;
+use super::recovery::{set_aside, switch};
 use super::startup::router::{SwappableRouter, bootstrap_peer_routes};
 use super::startup::status::StartupStatus;
-use super::{StartError, lost_terms, self_replacement, state_recovery};
+use super::{StartError, has_data, lost_terms, self_replacement, state_recovery};
 use crate::api;
 use crate::apply::CorruptEntries;
 use crate::net::Dialer;
@@ -58,17 +59,23 @@ pub struct ResolvedIdentity {
     pub joined_addresses: BTreeMap<u64, Vec<String>>,
 }
 
-/// The settings, adjusted if the directory was created by a restore, or if the member has replaced itself.
+/// Completes what an earlier run has begun, and adjusts the settings to a restore, a recovery or a self-replacement.
 pub async fn apply_markers(settings: Settings, io: &Io) -> Result<Settings, StartError> {
-    let settings = self_replacement::apply_marker(settings, io).await?;
-    let disk = Arc::clone(&io.disk);
-    with_known_peers(spawn_disk_work(move || marker::apply_marker(settings, disk.as_ref())).await?, io).await
-}
-
-async fn with_known_peers(settings: Settings, io: &Io) -> Result<Settings, StartError> {
-    let disk = Arc::clone(&io.disk);
-    spawn_disk_work(move || Ok(Settings { known_peer_urls: known_peers::load(&*disk, &settings.data_dir), ..settings }))
-        .await
+    let (settings, disk) = (self_replacement::apply_marker(settings, io).await?, Arc::clone(&io.disk));
+    spawn_disk_work(move || {
+        let (disk, dir) = (&*disk, settings.data_dir.clone());
+        let failed = |source| StartError::Directory { path: dir.clone(), source };
+        switch::finish(disk, &dir, &settings.wal_dir).map_err(failed)?;
+        let known_peer_urls = known_peers::load(disk, &dir);
+        let mut settings = Settings { known_peer_urls, ..marker::apply_marker(settings, disk)? };
+        // Its --initial-cluster describes the cluster before the recovery.
+        if settings.join_urls.is_empty() && !has_data(disk, &dir) && set_aside::last_notice(disk, &dir).is_some() {
+            settings.join_urls = [bootstrap::other_urls(&settings), settings.advertise_peer_urls.clone()].concat();
+            settings.join_urls.sort();
+        }
+        Ok(settings)
+    })
+    .await
 }
 
 /// Reads the last known acknowledged positions of all members.

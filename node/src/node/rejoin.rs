@@ -13,7 +13,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use holdfast_base::rt;
 use holdfast_base::types::FeatureLevel;
-use holdfast_proto::peer::{HelloRequest, HelloResponse};
+use holdfast_proto::peer::{ClusterReplacement, HelloRequest, HelloResponse};
 use holdfast_store::{state, storage};
 
 use super::StartError;
@@ -63,7 +63,7 @@ pub async fn confirm_with_peers(
             let has_enough = went_back.is_none() && has_required_answers(&answers, voters);
             let time_limit = if has_enough { LATE_ANSWER_TIMEOUT } else { TIMEOUT };
             let Ok(Some(answer)) = rt::timeout(time_limit, queries.next()).await else { break };
-            if let Some(replacement) = peers.replacement_in(&answer) {
+            if let Some(replacement) = peers.replacement_in(&answer, || own_replacement(opened, peers)) {
                 return Err(StartError::Replaced(replacement));
             }
             if answer.cluster_id != resolved.identity.cluster.0 || answer.member_id == resolved.identity.member.0 {
@@ -104,6 +104,11 @@ pub async fn confirm_with_peers(
         return Err(StartError::EntriesLost { dir: settings.wal_dir.clone(), what });
     }
     Err(StartError::StaleDisk { dir: settings.data_dir.clone(), what })
+}
+
+/// Only for a comparison, so it needs no name.
+fn own_replacement(opened: &OpenedData, peers: &PeerPool) -> Option<ClusterReplacement> {
+    state::replacement(&*opened.store.engine().view(), peers.cluster(), "").ok()?
 }
 
 /// So that repair can begin before Raft has a leader.

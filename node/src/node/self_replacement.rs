@@ -25,9 +25,10 @@ use holdfast_base::rt;
 use holdfast_base::types::{Conditions, MemberId, derive_member_id};
 use holdfast_proto::peer::change_members_request::Change;
 use holdfast_proto::peer::{ChangeMembersRequest, Envelope, HelloRequest, HelloResponse, MemberInfo, Replacement};
-use holdfast_store::wal::{self, WalOpenError};
+use holdfast_store::wal::WalOpenError;
 
 use super::data_dir::identity::{IdentityError, NodeIdentity};
+use super::data_dir::member_files;
 use super::open::spawn_disk_work;
 use super::startup::router::SwappableRouter;
 use super::startup::salvage::salvage_routes;
@@ -40,10 +41,6 @@ use crate::raft::peer_client;
 
 pub const REJOINING: &str = "REJOINING";
 const REJOINED: &str = "REJOINED";
-/// What belongs to the old id, with copies and temporary files. The directories may also have an operator's files.
-const MEMBER_FILES: [&str; 9] =
-    ["IDENTITY", "BOOTSTRAP", "ACKNOWLEDGED", "RESTORE", "ORIGIN", "WAL-CREATED", "state", "snapshots", "incoming"];
-const MEMBER_FILE_SUFFIXES: [&str; 6] = ["", ".copy", ".tmp", ".copy.tmp", ".damaged", ".unconfirmed"];
 
 /// How long to wait for a leader, which may only be elected now.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -148,20 +145,9 @@ fn empty(disk: &dyn Disk, dirs: &[std::path::PathBuf; 2]) -> io::Result<()> {
     if !disk.exists(&marker)? {
         return Ok(());
     }
-    let is_member_file = |name: &str| {
-        let mut suffixes = MEMBER_FILES.iter().filter_map(|own| name.strip_prefix(own));
-        suffixes.any(|suffix| MEMBER_FILE_SUFFIXES.contains(&suffix))
-    };
-    // The log may be on another disk.
-    for (dir, is_own) in [(wal_dir, &wal::is_log_file as &dyn Fn(&str) -> bool), (data_dir, &is_member_file)] {
-        for name in disk.list(dir).unwrap_or_default().into_iter().filter(|name| is_own(name)) {
-            let path = dir.join(name);
-            disk.remove_file(&path).or_else(|_is_directory| disk.remove_dir_all(&path))?;
-        }
-        if disk.exists(dir)? {
-            disk.sync_dir(dir)?;
-        }
-    }
+    member_files::take_all(disk, (data_dir, wal_dir), |dir, name| {
+        disk.remove_file(&dir.join(name)).or_else(|_is_directory| disk.remove_dir_all(&dir.join(name)))
+    })?;
     disk.rename(&marker, &data_dir.join(REJOINED))?;
     disk.sync_dir(data_dir)
 }

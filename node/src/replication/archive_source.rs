@@ -266,7 +266,10 @@ impl Source for ArchiveSource<'_> {
         }
         match Self::next_entries(tail, row, (last_index, until_unix_ms)).await? {
             Next::Wait(progress) => {
-                let explain = |by| format!("the primary was replaced by {by}; create this secondary again");
+                let explain = |by: &ClusterReplacement| match by.is_recovery() {
+                    true => format!("the primary was recovered as {by}, which this secondary follows after its delay"),
+                    false => format!("the primary was replaced by {by}; create this secondary again"),
+                };
                 let problem = self.replacement.as_ref().map(explain).unwrap_or_default();
                 Ok(Next::Wait(FollowProgress { problem, ..progress }))
             }

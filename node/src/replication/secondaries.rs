@@ -116,7 +116,9 @@ impl Reports {
             let is_down = silent_ms.is_some_and(|ms| Duration::from_millis(ms) > pause);
             secondary.lag_ms = secondary.lag_ms.saturating_add(silent_ms.unwrap_or(0));
             if report.timeline != timeline {
-                secondary.problem = "it follows the cluster that a restore has replaced; create it again".to_owned();
+                secondary.problem =
+                    "it follows the cluster that a restore has replaced; create it again, unless that was `recover`"
+                        .to_owned();
             } else if is_down && secondary.problem.is_empty() {
                 secondary.problem = "it is down, or cannot write to the archive".to_owned();
             }

@@ -120,21 +120,27 @@ impl Client {
     ///
     /// # Errors
     /// Rejected if there was no forced promotion, or if the old primary's archive cannot be read.
-    pub async fn lost_writes(&self, mut on_event: impl FnMut(LostWritesEvent)) -> Result<LostWritesSummary, Error> {
+    pub async fn lost_writes(&self, on_event: impl FnMut(LostWritesEvent)) -> Result<LostWritesSummary, Error> {
         let bytes_max = self.options().response_bytes_max;
         let send = |channel| async move {
             ReplicationClient::new(channel).max_decoding_message_size(bytes_max).lost_writes(LostWritesRequest {}).await
         };
-        let mut updates = self.open_stream(&Target::Any, send).await?;
-        loop {
-            match next_message(&mut updates, UPDATE_TIMEOUT).await?.update {
-                Some(Update::Progress(progress)) => on_event(LostWritesEvent::Progress(progress)),
-                Some(Update::Writes(batch)) => {
-                    batch.writes.into_iter().map(LostWritesEvent::Write).for_each(&mut on_event);
-                }
-                Some(Update::Summary(summary)) => return Ok(summary),
-                None => return Err(interrupted("no result")),
+        read_lost_writes(self.open_stream(&Target::Any, send).await?, on_event).await
+    }
+}
+
+pub(crate) async fn read_lost_writes(
+    mut updates: tonic::Streaming<holdfast_proto::v1::LostWritesUpdate>,
+    mut on_event: impl FnMut(LostWritesEvent),
+) -> Result<LostWritesSummary, Error> {
+    loop {
+        match next_message(&mut updates, UPDATE_TIMEOUT).await?.update {
+            Some(Update::Progress(progress)) => on_event(LostWritesEvent::Progress(progress)),
+            Some(Update::Writes(batch)) => {
+                batch.writes.into_iter().map(LostWritesEvent::Write).for_each(&mut on_event);
             }
+            Some(Update::Summary(summary)) => return Ok(summary),
+            None => return Err(interrupted("no result")),
         }
     }
 }

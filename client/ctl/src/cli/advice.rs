@@ -48,6 +48,7 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
             REPEAT
         }
         Command::Limits(_) | Command::Switch(_) | Command::Init(_) | Command::Kubernetes(_) => REPEAT,
+        Command::Recover(_) => REPEAT,
         Command::Lock(_) | Command::Elect(_) => EXPIRES,
         Command::Lease(lease) => match lease {
             LeaseCommand::Grant { .. } => "repeat the command: without keep-alives, the first lease expires",
@@ -79,6 +80,7 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
         | Command::Endpoint(_)
         | Command::Status(_)
         | Command::Topology
+        | Command::Config(_)
         | Command::Events(_)
         | Command::Incident(_)
         | Command::Probe(_)

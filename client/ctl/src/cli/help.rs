@@ -80,6 +80,8 @@ const GROUPS: [(&str, &[&str]); 9] = [
             "incident --from 2026-12-24T14:20:00Z --to 2026-12-24T15:00:00Z",
             "probe --once",
             "scrub --now",
+            "config show",
+            "config certificates",
             "alarm list",
             "alarm disarm",
         ],
@@ -109,6 +111,9 @@ const GROUPS: [(&str, &[&str]); 9] = [
     (
         "Backup and space",
         &[
+            "recover --dry-run",
+            "recover --to 2026-12-24T14:31:00Z",
+            "recover --lost-writes",
             "backup status",
             "backup list",
             "backup verify --level replay",

@@ -23,10 +23,10 @@ use clap::Subcommand;
 
 use self::access::{auth, policy};
 use self::coordination::{lease, lock, locks};
-use self::health::{alarm, endpoint, events, probe, scrub, status, topology};
+use self::health::{alarm, config, endpoint, events, probe, scrub, status, topology};
 use self::inspect::{diff, du, history, ls, top};
 use self::keys::{add, del, get, put, txn, watch};
-use self::members::{gameday, init, kubernetes, member, move_leader, upgrade, wait};
+use self::members::{gameday, init, kubernetes, member, move_leader, recover, upgrade, wait};
 use self::storage::copy::{export, import};
 use self::storage::{backup, compaction, defrag, migrate, replication, restore, snapshot};
 use crate::failure::Failure;
@@ -82,6 +82,9 @@ pub(crate) enum Command {
     /// Creates a cluster from empty members that were started with --join: new, restored, or a secondary
     #[command(after_help = init::HELP)]
     Init(init::InitArgs),
+    /// Brings back a cluster that has lost its quorum or all its data, or takes one back in time
+    #[command(after_help = recover::HELP)]
+    Recover(recover::RecoverArgs),
     /// Membership: list, add, decommission, remove, update, promote
     #[command(subcommand)]
     Member(member::MemberCommand),
@@ -100,6 +103,9 @@ pub(crate) enum Command {
     Status(status::StatusArgs),
     /// Shows members by zone, the leader, replication lag, and whether the cluster survives the loss of any zone
     Topology,
+    /// What the members use: show, certificates
+    #[command(subcommand)]
+    Config(config::ConfigCommand),
     /// Compares the data of all members, value by value; exit code 10 if any differs
     Scrub(scrub::ScrubArgs),
     /// Limits of tenants: set, get, list, remove
@@ -178,6 +184,7 @@ impl Command {
                 | Self::Alarm(_)
                 | Self::Backup(_)
                 | Self::Scrub(_)
+                | Self::Config(_)
                 | Self::Replication(_)
                 | Self::Migrate(_)
         )
@@ -191,6 +198,7 @@ impl Command {
                 | Self::Endpoint(_)
                 | Self::Defrag(_)
                 | Self::Init(_)
+                | Self::Recover(_)
                 | Self::Kubernetes(_)
                 | Self::Outbox(_)
                 | Self::Completion { .. }
@@ -224,6 +232,7 @@ pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), F
         Command::Elect(args) => lock::elect(session, args).await,
         Command::Locks(args) => locks::locks(session, args).await,
         Command::Init(args) => init::init(session, &args).await,
+        Command::Recover(args) => recover::recover(session, &args).await,
         Command::Member(command) => member::member(session, command).await,
         Command::Endpoint(args) => endpoint::endpoint(session, args).await,
         Command::Auth(command) => auth::auth(session, command).await,
@@ -231,6 +240,7 @@ pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), F
         Command::Role(command) => auth::role(session, command).await,
         Command::Status(args) => status::status(session, args).await,
         Command::Topology => topology::topology(session).await,
+        Command::Config(command) => config::config(session, command).await,
         Command::Scrub(args) => scrub::scrub(session, args).await,
         Command::Limits(command) => policy::limits(session, command).await,
         Command::Switch(command) => policy::switch(session, command).await,

@@ -17,6 +17,7 @@ pub(crate) mod author;
 pub(crate) mod go;
 pub(crate) mod json;
 pub(crate) mod keys;
+pub(crate) mod lost_writes;
 pub(crate) mod replication;
 mod table;
 pub(crate) mod value_diff;

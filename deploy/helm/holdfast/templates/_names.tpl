@@ -88,7 +88,7 @@ http{{ if (first .).Values.tls.peer.enabled }}s{{ end }}://{{ last . }}.{{ (firs
 
 {{/*
 The certificates that the values call for, by the name of their volume. One with an existingSecret is the user's, one
-with an issuerRef is cert-manager's, and the others are issued by the CA in caSecret.
+with an issuerRef is cert-manager's, and the others are issued by the first CA in caSecrets.
 */}}
 {{- define "holdfast.certificates" -}}
 {{- $name := include "holdfast.name" . -}}
@@ -102,7 +102,7 @@ peer:
   secret: {{ .existingSecret | default (print $name "-peer-tls") }}
   isExisting: {{ not (empty .existingSecret) }}
   issuerRef: {{ toJson .issuerRef }}
-  caSecret: {{ $name }}-peer-ca
+  caSecrets: {{ include "holdfast.caSecrets" (list (print $name "-peer-ca") .cas) }}
   commonName: {{ include "holdfast.peerCommonName" $ }}
   hosts: {{ toJson $members }}
   usages: [server auth, client auth]
@@ -117,7 +117,7 @@ server:
   secret: {{ .existingSecret | default (print $name "-server-tls") }}
   isExisting: {{ not (empty .existingSecret) }}
   issuerRef: {{ toJson .issuerRef }}
-  caSecret: {{ $name }}-client-ca
+  caSecrets: {{ include "holdfast.caSecrets" (list (print $name "-client-ca") .cas) }}
   commonName: {{ $name }}
   hosts: {{ concat $hosts .extraNames | toJson }}
   usages: [server auth]
@@ -126,10 +126,19 @@ root:
   secret: {{ .existingRootSecret | default (print $name "-root-tls") }}
   isExisting: {{ not (empty .existingRootSecret) }}
   issuerRef: {{ toJson .issuerRef }}
-  caSecret: {{ $name }}-client-ca
+  caSecrets: {{ include "holdfast.caSecrets" (list (print $name "-client-ca") .cas) }}
   commonName: root
   hosts: []
   usages: [client auth]
 {{- end }}
 {{- end }}{{ end }}
+{{- end }}
+
+{{/* Takes the name of the first CA's Secret, and the numbers of CAs. */}}
+{{- define "holdfast.caSecrets" -}}
+{{- $names := list -}}
+{{- range last . | default (list 1) -}}
+{{- $names = append $names (eq (int .) 1 | ternary (first $) (printf "%s-%d" (first $) (int .))) -}}
+{{- end -}}
+{{ toJson $names }}
 {{- end }}

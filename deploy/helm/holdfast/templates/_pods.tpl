@@ -98,6 +98,9 @@ podFailurePolicy:
   rules:
     - { action: Ignore, onPodConditions: [{ type: DisruptionTarget, status: "True" }] }
     - { action: FailJob, onExitCodes: { operator: In, values: [1, 128] } }
+    {{- if eq (last .) "reconcile" }}
+    - { action: FailJob, onExitCodes: { containerName: config-check, operator: In, values: [2] } }
+    {{- end }}
 template:
   metadata:
     labels:

@@ -11,6 +11,22 @@ metadata:
     app.kubernetes.io/component: reconcile
 spec:
   {{- include "holdfast.jobSpec" (list . "reconcile") | nindent 2 }}
+      # No member is restarted with settings that the new image rejects.
+      initContainers:
+        - name: config-check
+          {{- include "holdfast.container" . | nindent 10 }}
+          resources: {{- toYaml .Values.job.resources | nindent 12 }}
+          args:
+            - config
+            - check
+            - --without-files
+            - --name=$(POD)
+            - --zone=any
+            {{- include "holdfast.serveArgs" . | nindent 12 }}
+          env:
+            - { name: POD, value: {{ $name }}-0 }
+            - { name: HOLDFAST_JOIN, valueFrom: { configMapKeyRef: { name: {{ $name }}-join, key: urls } } }
+            {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
       containers:
         - name: reconcile
           {{- include "holdfast.ctlContainer" . | nindent 10 }}

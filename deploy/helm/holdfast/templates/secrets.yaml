@@ -20,8 +20,8 @@ spec:
   usages: {{ prepend .usages "digital signature" | toJson }}
   privateKey: { algorithm: ECDSA, size: 256, rotationPolicy: Always }
 {{- else }}
-{{- $own = append $own (pick . "secret" "caSecret" "commonName" "hosts" "usages") }}
-{{- $secrets = concat $secrets (list .secret .caSecret) }}
+{{- $own = append $own (pick . "secret" "caSecrets" "commonName" "hosts" "usages") }}
+{{- $secrets = concat $secrets (list .secret) .caSecrets }}
 {{- end }}
 {{- end }}
 

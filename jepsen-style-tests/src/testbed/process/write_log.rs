@@ -73,6 +73,15 @@ impl WriteLog {
 
     /// Like [`Self::check`], but returns the first violations.
     pub async fn try_check(&self, client: &Client, prefix: &str) -> Result<Findings, String> {
+        self.check_keys(client, prefix, self.check_history(client).await).await
+    }
+
+    /// The same for a cluster that has discarded its history. The versions of the keys still count each write.
+    pub async fn try_check_newest(&self, client: &Client, prefix: &str) -> Result<Findings, String> {
+        self.check_keys(client, prefix, Vec::new()).await
+    }
+
+    async fn check_keys(&self, client: &Client, prefix: &str, of_history: Vec<String>) -> Result<Findings, String> {
         let mut stored = read_all(client, prefix).await;
         let mut findings = Findings { failed: self.failed, keys: self.keys.len(), ..Findings::default() };
         let mut violations = Vec::new();
@@ -92,7 +101,7 @@ impl WriteLog {
             }
         }
         violations.extend(stored.keys().map(|key| format!("unknown key: {}", show(key))));
-        violations.extend(self.check_history(client).await);
+        violations.extend(of_history);
         if !violations.is_empty() {
             let shown = violations.len().min(VIOLATIONS_SHOWN);
             return Err(format!("{} violations, such as:\n{}", violations.len(), violations[..shown].join("\n")));

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use holdfast_admin::prelude::*;
 use holdfast_base::rt;
 use holdfast_node::net;
 use holdfast_proto::etcdserverpb::cluster_client::ClusterClient;

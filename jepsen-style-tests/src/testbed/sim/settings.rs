@@ -33,6 +33,7 @@ pub(super) fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -
         placement: options.placement.clone(),
         allows_gameday: false,
         given: BTreeMap::new(),
+        sources: None,
         wal_dir: data_dir.join("wal"),
         data_dir,
         listen_client_urls: vec![region.client_url(index)],
@@ -52,6 +53,7 @@ pub(super) fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -
         confirmed_new_cluster: "always".to_owned(),
         known_peer_urls: std::collections::BTreeSet::new(),
         rejoins: true,
+        forces_new_cluster: false,
         timing: Timing {
             snapshot_entries: options.snapshot_entries,
             catch_up_entries: (options.snapshot_entries / 2).min(options.catch_up_entries_max),

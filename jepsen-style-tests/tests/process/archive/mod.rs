@@ -13,6 +13,7 @@ mod habits;
 mod history;
 mod kms;
 mod measurements;
+pub(crate) mod recovery;
 mod replaced;
 mod restores;
 mod runbooks;

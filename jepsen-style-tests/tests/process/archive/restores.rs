@@ -10,7 +10,7 @@ use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT
 use holdfast_node::archive::Archive;
 
 use super::fixture::{Store, archived, ctl, expect, next_second, started};
-use crate::extended_puts;
+use crate::regions::extended_puts;
 
 async fn content(client: &Client, prefix: &str) -> Vec<(String, String)> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

@@ -132,6 +132,7 @@ impl Machines {
                     match line {
                         "systemctl stop holdfast" => self.stop(node),
                         "systemctl start --no-block holdfast" => self.start(node),
+                        "holdfastctl recover" => output = Some(self.shell(node, "echo yes | holdfastctl recover")),
                         _ => output = Some(self.shell(node, line)),
                     }
                 }
@@ -184,12 +185,12 @@ async fn runbooks_bring_back_the_data() {
     (0..3).for_each(|node| machines.start(node));
     expect(&ctl(&machines.cluster, "init --timeout=60s"), 1, &["earlier data found"]);
     machines.shell(0, "holdfast restore --config-file /etc/holdfast/holdfast.yaml --to latest 2>&1 | grep -q init");
-    assert!(machines.follow("docs/runbooks/cluster-lost.md").contains("precious"));
+    assert!(machines.follow("docs/runbooks/recover.md").contains("precious"));
     let saved = machines.revision().await;
     assert!(saved > lost, "{saved} after {lost}");
 
     (1..3).for_each(|node| machines.lose_disk(node));
-    machines.follow("docs/runbooks/quorum-loss.md");
+    machines.shell(0, "holdfastctl --endpoints <a surviving member> snapshot save backup.db --without-quorum");
     let mut lost = saved;
     // The same file twice.
     for _ in 0..2 {

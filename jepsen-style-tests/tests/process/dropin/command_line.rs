@@ -49,10 +49,9 @@ fn invalid_command_lines_fail_like_etcd() {
 /// For features of etcd that Holdfast lacks, the message must name an alternative.
 #[test]
 fn unsupported_features_are_rejected_with_alternative() {
-    let table: [(&[&str], &str); 6] = [
+    let table: [(&[&str], &str); 5] = [
         (&["--discovery=http://127.0.0.1:1/x"], "--initial-cluster"),
         (&["--discovery-srv=example.com"], "--initial-cluster"),
-        (&["--force-new-cluster"], "start a quorum of the members"),
         (&["--proxy=on"], "v2"),
         (&["gateway"], "not a valid flag"),
         (&["--socket-reuse-port"], "a port of its own"),

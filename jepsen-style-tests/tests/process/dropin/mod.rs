@@ -4,6 +4,7 @@ mod command_line;
 mod etcd_process;
 mod listeners;
 mod metrics;
+mod settings;
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;

@@ -11,7 +11,7 @@ use holdfast_jepsen::testbed::process::{
 
 use super::fixture::{DENIED, Migration, PASSWORD, etcdutl, expect_error, has_etcd, history, keys, put};
 use crate::archive::fixture::expect;
-use crate::extended_puts;
+use crate::regions::extended_puts;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/back-to-etcd.md");
 

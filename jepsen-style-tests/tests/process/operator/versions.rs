@@ -13,6 +13,7 @@ use holdfast_jepsen::testbed::process::{
 };
 
 use crate::archive::fixture::{Store, archived, ctl, expect, run_words, started};
+use crate::archive::recovery::wait_for_voters;
 
 const KINDS: [&str; 2] = ["plain", "encrypted"];
 
@@ -155,6 +156,8 @@ async fn members_of_two_architectures_serve_repair_and_restore() {
     let programs = [other.clone(), holdfast_bin(), other];
     let store = Store::new();
     let spec = store.spec(3).flag("--snapshot-count", 20).flag("--snapshot-catchup-entries", 10);
+    // An emulated member is about ten times slower.
+    let spec = spec.flag("--heartbeat-interval", 1000).flag("--election-timeout", 10000);
     let use_programs =
         |cluster: &mut ProcessCluster| (0..3).for_each(|at| cluster.set_program(at, programs[at].clone()));
     let mut cluster = ProcessCluster::start_with(&spec, use_programs).await;
@@ -171,10 +174,9 @@ async fn members_of_two_architectures_serve_repair_and_restore() {
         cluster.wait_for_log(follower, " repaired").await;
         cluster.wait_equal_hashes().await;
         // It gets the leader's table files, and verifies their checksums.
-        cluster.kill9(follower);
-        cluster.wipe(follower);
-        cluster.restart(follower).await;
+        cluster.spawn_empty(follower);
         cluster.wait_formed().await;
+        wait_for_voters(&cluster, "", 3).await;
         cluster.wait_equal_hashes().await;
     }
     expect(&ctl(&cluster, "scrub --now"), 0, &[]);

@@ -7,7 +7,7 @@ use holdfast_jepsen::testbed::process::WAIT_TIMEOUT;
 
 use super::fixture::pair;
 use crate::archive::fixture::expect;
-use crate::extended_puts;
+use crate::regions::extended_puts;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn switchover_there_and_back_keeps_revisions_leases_and_watches() {

@@ -10,6 +10,7 @@ mod invalid_start;
 mod peer_port;
 mod peers;
 mod raw_grpc;
+mod recovery;
 mod reload;
 mod spiffe;
 mod tools;

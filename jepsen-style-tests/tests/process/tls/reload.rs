@@ -129,6 +129,8 @@ async fn unfinished_change_of_the_authority_keeps_members_from_being_stopped() {
     start(&mut cluster).await;
     let flags = [format!("--endpoints={}", cluster.endpoint(0))];
     expect_status(&flags, 0, &["Problems:  0"]).await;
+    let texts = ["CA2: CN=successor", "replace the certificates of n2, n3 by ones from CA2"];
+    expect(&ctl(&cluster, "config certificates"), 0, &texts);
 
     replace_file(&bundle, &successor.pem());
     for node in 0..3 {
@@ -136,6 +138,7 @@ async fn unfinished_change_of_the_authority_keeps_members_from_being_stopped() {
     }
     let texts = ["Writes:    yes", "Problems:  3", "new peer connections fail: from n1 to n", "UnknownIssuer"];
     expect_status(&flags, 10, &texts).await;
+    expect(&ctl(&cluster, "config certificates"), 10, &["n1 does not trust the issuer of n2"]);
     for goal in ["--ready", "--ready=n1", "--ok-to-stop=n1", "--ok-to-stop=n2"] {
         expect(&ctl(&cluster, &format!("wait {goal} --timeout=0")), 11, &["new connections fail from n2 to n"]);
     }
@@ -148,6 +151,7 @@ async fn unfinished_change_of_the_authority_keeps_members_from_being_stopped() {
     std::fs::copy(successor.issue("node", &hosts(&cluster, 1)).certificate, &files[1].certificate).unwrap();
     expect_status(&flags, 10, &["TLS files invalid: n2 could not start again", "do not match"]).await;
     expect(&ctl(&cluster, "wait --ok-to-stop=n2 --timeout=0"), 11, &["TLS files of n2 are invalid"]);
+    expect(&ctl(&cluster, "config certificates"), 10, &["Next step: none;", "n2 would not start again"]);
 }
 
 /// The first certificates may be the reason why the others are not reached.

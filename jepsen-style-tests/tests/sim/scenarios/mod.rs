@@ -1,6 +1,5 @@
 //! Scenarios: fixed sequences of faults and requests that must pass with every seed. Each file ends with its tests.
 
-use holdfast_admin::prelude::*;
 use holdfast_node::health::Topology;
 use holdfast_node::member::Deadline;
 use holdfast_node::node::Node;

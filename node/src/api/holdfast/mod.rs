@@ -10,6 +10,7 @@ pub(super) mod members;
 pub(super) mod migration;
 pub(super) mod operations;
 pub(super) mod policy;
+pub(super) mod recovery;
 pub(super) mod replication;
 pub(super) mod scrub;
 pub(super) mod tokens;

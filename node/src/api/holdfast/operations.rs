@@ -14,7 +14,8 @@ use holdfast_proto::v1::inject_fault_request::Fault;
 use holdfast_proto::v1::operations_server::Operations;
 use holdfast_proto::v1::{
     EventsRequest, EventsResponse, InjectFaultRequest, InjectFaultResponse, MemberTraffic, RecordEventRequest,
-    RecordEventResponse, SecurityCheck, SecurityRequest, SecurityResponse, TrafficRequest, TrafficResponse,
+    RecordEventResponse, SecurityCheck, SecurityRequest, SecurityResponse, SettingsRequest, SettingsResponse,
+    TrafficRequest, TrafficResponse,
 };
 use holdfast_store::auth::{self, BuiltinRole, Caller, RequiredAccess};
 use tokio::sync::Semaphore;
@@ -23,7 +24,7 @@ use tonic::{Request, Response, Status};
 use crate::api::call::audit_log::shorten;
 use crate::api::call::{ApiContext, CallContext, RequiredRole, RpcMethod};
 use crate::api::grpc_status::{self, OrStatus as _};
-use crate::api::{ApiOptions, SecurityChecks};
+use crate::api::{ApiOptions, SecurityChecks, SettingsReport};
 use crate::journal::Monitor;
 use crate::member::RequestError;
 
@@ -40,6 +41,7 @@ const QUERIES_MAX: usize = 32;
 pub struct OperationsService {
     context: ApiContext,
     checks: SecurityChecks,
+    report: SettingsReport,
     peer_port: PeerPortAccess,
     monitor: Monitor,
     allows_gameday: bool,
@@ -49,6 +51,7 @@ pub struct OperationsService {
     traffic: RpcMethod,
     inject_fault: RpcMethod,
     security: RpcMethod,
+    settings: RpcMethod,
 }
 
 impl OperationsService {
@@ -57,6 +60,7 @@ impl OperationsService {
         Self {
             context: context.clone(),
             checks: options.security.clone(),
+            report: options.settings.clone(),
             peer_port: options.peer_port.clone(),
             monitor: options.monitor.clone(),
             allows_gameday: options.allows_gameday,
@@ -65,6 +69,7 @@ impl OperationsService {
             events: rpc("Events").require_role(RequiredRole::Builtin(BuiltinRole::Monitor)),
             record_event: rpc("RecordEvent").for_role(BuiltinRole::Operator),
             security: rpc("Security").for_role(BuiltinRole::Monitor),
+            settings: rpc("Settings").for_role(BuiltinRole::Operator),
             traffic: rpc("Traffic").require_role(RequiredRole::User),
             inject_fault: rpc("InjectFault").for_role(BuiltinRole::Operator),
         }
@@ -129,6 +134,11 @@ impl OperationsService {
         Ok(SecurityResponse { header: self.header(), checks: checks.collect() })
     }
 
+    async fn answer_settings(&self) -> Result<SettingsResponse, Status> {
+        let _permit = self.queries.try_acquire().map_err(|_busy| RequestError::Overloaded)?;
+        Ok(SettingsResponse { header: self.header(), ..(self.report)().await })
+    }
+
     fn answer_inject(&self, request: InjectFaultRequest) -> Result<InjectFaultResponse, Status> {
         if !self.allows_gameday {
             return Err(Status::failed_precondition("holdfast: game day not allowed: start it with --allow-gameday"));
@@ -169,6 +179,10 @@ impl Operations for OperationsService {
 
     async fn traffic(&self, request: Request<TrafficRequest>) -> Result<Response<TrafficResponse>, Status> {
         self.traffic.unary(request, |request, _| self.answer_traffic(request)).await
+    }
+
+    async fn settings(&self, request: Request<SettingsRequest>) -> Result<Response<SettingsResponse>, Status> {
+        self.settings.unary(request, |SettingsRequest {}, _| self.answer_settings()).await
     }
 
     async fn security(&self, request: Request<SecurityRequest>) -> Result<Response<SecurityResponse>, Status> {

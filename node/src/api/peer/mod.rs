@@ -151,7 +151,7 @@ impl Peer for PeerService {
             return Err(PeerError::removed());
         }
         Ok(Response::new(peer::ReadIndexResponse {
-            read_log: Some(peer::LogId { term: position.term, index: position.index }),
+            read_log: Some(peer::LogId::from(position)),
             raft_term: self.member.replica().term(),
         }))
     }

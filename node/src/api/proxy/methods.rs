@@ -68,8 +68,18 @@ mod tests {
 
     #[test]
     fn all_calls_about_data_are_passed_on() {
-        let local =
-            ["Maintenance", "Topology", "Upgrade", "Tokens", "Scrub", "Backup", "Health", "Operations", "Replication"];
+        let local = [
+            "Maintenance",
+            "Topology",
+            "Upgrade",
+            "Tokens",
+            "Scrub",
+            "Backup",
+            "Health",
+            "Operations",
+            "Replication",
+            "Recovery",
+        ];
         for service in DescriptorPool::decode(holdfast_proto::CLIENT_DESCRIPTORS).unwrap().services() {
             for method in service.methods().filter(|method| method.name() != "FindRevision") {
                 let path = format!("/{}/{}", service.full_name(), method.name());

@@ -1,6 +1,7 @@
 //! Restore drills: the newest archived revision and a random one are restored, and compared with this member's state.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use holdfast_base::rt;
 use holdfast_base::types::Revision;
@@ -9,7 +10,14 @@ use holdfast_proto::v1::{DrillReport, DrillRestore, RestoreTarget};
 use holdfast_store::mvcc;
 
 use super::Archiver;
-use crate::archive::{Archive, ArchiveError, ArchiveStore, Catalog, EarlierStore, Progress, Verified, hash_keys};
+use crate::archive::{
+    Archive, ArchiveError, ArchiveStore, Catalog, EarlierStore, OBSERVATION_TIME, Progress, Verified, hash_keys,
+};
+
+/// A recovery lists the archive for its plan, for the highest revision, and for the restore.
+const LISTINGS: u32 = 3;
+/// For the restart of the member, its election, and the jump of the revision.
+const SWITCH_TIME: Duration = Duration::from_secs(2);
 
 impl Archiver {
     /// Fails only if it is canceled or cannot begin: any other error is the result of the drill.
@@ -67,7 +75,9 @@ impl Archiver {
     ) -> Result<(), ArchiveError> {
         let position = self.summary().position.unwrap_or_default();
         report.problems.extend(archive.verify_keyring().await?);
+        let started = rt::now();
         let mut inspected = self.inspect(archive, progress).await?;
+        let listing_time = rt::elapsed_since(started);
         report.gaps = inspected.catalog.inspection(inspected.archived).gaps;
         let no_base = || ArchiveError::Local("the archive has no base".to_owned());
         let base = inspected.catalog.bases.last().ok_or_else(no_base)?.info.clone();
@@ -76,7 +86,8 @@ impl Archiver {
         let listed = (&inspected.catalog, &mut inspected.verified);
         let restored = self.restore_and_compare(archive, listed, newest, report, progress).await;
         self.record_damage(&inspected);
-        restored?;
+        report.whole_recovery_ms =
+            (OBSERVATION_TIME + listing_time * LISTINGS + restored? + SWITCH_TIME).as_millis() as u64;
 
         // The cluster can compare only what it has not compacted, and the archive restore only what follows a gap.
         let compacted = mvcc::compacted(&*self.member().store().engine().view())?.0;
@@ -142,6 +153,7 @@ impl Archiver {
         Ok(())
     }
 
+    /// Returns the time until the state was on disk.
     async fn restore_and_compare(
         &self,
         archive: &Archive,
@@ -149,18 +161,21 @@ impl Archiver {
         revision: i64,
         report: &mut DrillReport,
         progress: &Progress,
-    ) -> Result<(), ArchiveError> {
+    ) -> Result<Duration, ArchiveError> {
         // First, because the cluster may compact the revision during the restore.
         progress.begin("hashing the cluster's keys", 0);
         let (store, hashing) = (Arc::clone(self.member().store()), progress.clone());
         let live =
             rt::spawn_blocking(move || hash_keys(&*store.engine().view(), Revision(revision), &hashing)).await??;
         let started = rt::now();
-        let workspace = self.new_workspace();
+        let (workspace, mut written_after) = (self.new_workspace(), Duration::ZERO);
         let restoring = workspace.remove_after(async {
             let restored =
                 archive.restore_keys(catalog, RestoreTarget::revision(revision), &workspace, progress).await?;
             let recovery_time_ms = rt::elapsed_since(started).as_millis() as u64;
+            let engine = Arc::clone(&restored.engine);
+            rt::spawn_blocking(move || engine.flush()).await??;
+            written_after = rt::elapsed_since(started);
             progress.begin("hashing the restored keys", 0);
             let (hashing, downloaded_bytes) = (progress.clone(), restored.downloaded_bytes);
             let comparing = rt::spawn_blocking(move || {
@@ -192,7 +207,7 @@ impl Archiver {
         let (result, _, problems) = restored?;
         report.restores.push(result);
         report.problems.extend(problems.into_iter().take(PROBLEMS_MAX));
-        Ok(())
+        Ok(written_after)
     }
 }
 

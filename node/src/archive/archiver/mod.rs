@@ -39,7 +39,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 use self::knowledge::ArchiveState;
-pub use self::scratch::Scratch;
+pub use self::scratch::{RESERVED_BYTES, Scratch};
 use crate::archive::{Archive, ArchiveError, ArchiveStore, Retention, StoreLocation, Workspace};
 use crate::health::Health;
 use crate::member::Member;

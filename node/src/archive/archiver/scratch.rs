@@ -11,7 +11,7 @@ use holdfast_store::storage::EngineFactory;
 use crate::archive::Workspace;
 
 /// Space that restores leave free: more than the log needs to be kept for the archive.
-const RESERVED_BYTES: u64 = 1024 * 1024 * 1024;
+pub const RESERVED_BYTES: u64 = 1024 * 1024 * 1024;
 
 #[derive(Clone, Debug)]
 pub struct Scratch {

@@ -27,12 +27,14 @@ pub struct RelatedTimeline {
     pub archive: Archive,
     pub cluster_id: u64,
     pub history_id: u64,
+    /// Empty if it has no whole base.
+    pub cluster_name: String,
     /// Of its members, as of its newest base.
     pub peer_urls: Vec<String>,
     /// `None` if it has no whole base.
     pub base_unix_ms: Option<u64>,
     /// Of its oldest base.
-    first_unix_ms: Option<u64>,
+    pub first_unix_ms: Option<u64>,
     /// See [`Archive::last_sign_of_life`].
     pub last_sign_of_life: Option<ObjectInfo>,
     pub replaced_by: Option<ClusterReplacement>,
@@ -49,11 +51,13 @@ impl RelatedTimeline {
             None => None,
         };
         let base_unix_ms = base.as_ref().map(|base| base.info.created_unix_ms);
+        let cluster_name = base.as_ref().map(|base| base.cluster_name().to_owned()).unwrap_or_default();
         let cluster = base.and_then(|base| base.manifest.cluster).unwrap_or_default();
         let (cluster_id, history_id) = archive.ids();
         Ok(Self {
             cluster_id,
             history_id,
+            cluster_name,
             peer_urls: cluster.members.iter().filter_map(|it| Some(it.split_once('=')?.1.to_owned())).collect(),
             base_unix_ms,
             first_unix_ms,
@@ -75,28 +79,36 @@ impl RelatedTimeline {
     pub fn last_upload_unix_ms(&self) -> Option<u64> {
         self.last_sign_of_life.as_ref().map(|object| object.modified_unix_ms).max(self.base_unix_ms)
     }
-}
 
-impl Archive {
-    /// The timeline of a backup's cluster, those that it has followed, and those that have followed any of
+    /// Of `all`: the timeline of a backup's cluster, those that it has followed, and those that have followed any of
     /// them. A timeline with one of the backup's peer URLs counts too, because not every backup records its history.
-    pub async fn related(store: &ArchiveStore, origin: &BackupOrigin) -> Result<Vec<RelatedTimeline>, ArchiveError> {
-        let reading = async {
-            let archives = Self::timelines(store).await?.into_iter().map(|timeline| Self::new(store, &timeline));
-            try_join_all(archives.map(|archive| RelatedTimeline::read(archive.passing_unreadable()))).await
-        };
-        let no_answer = |_elapsed| ArchiveError::Local(format!("no answer in {SEARCH_TIMEOUT:?}"));
-        let all = rt::timeout(SEARCH_TIMEOUT, Box::pin(reading)).await.map_err(no_answer)??;
+    pub fn select(all: Vec<Self>, origin: &BackupOrigin) -> Vec<Self> {
         let histories: BTreeSet<_> = origin.replaced_history_ids.iter().chain([&origin.history_id]).collect();
         let (mut related, mut others): (Vec<_>, Vec<_>) = all.into_iter().partition(|timeline| {
             histories.contains(&timeline.history_id)
                 || timeline.peer_urls.iter().any(|url| origin.peer_urls.contains(url))
         });
-        let are_linked = |a: &RelatedTimeline, b: &RelatedTimeline| a.is_followed_by(b) || b.is_followed_by(a);
+        let are_linked = |a: &Self, b: &Self| a.is_followed_by(b) || b.is_followed_by(a);
         while let Some(at) = others.iter().position(|other| related.iter().any(|known| are_linked(known, other))) {
             related.push(others.remove(at));
         }
-        Ok(related)
+        related
+    }
+}
+
+impl Archive {
+    pub async fn read_timelines(store: &ArchiveStore) -> Result<Vec<RelatedTimeline>, ArchiveError> {
+        let reading = async {
+            let archives = Self::timelines(store).await?.into_iter().map(|timeline| Self::new(store, &timeline));
+            try_join_all(archives.map(|archive| RelatedTimeline::read(archive.passing_unreadable()))).await
+        };
+        let no_answer = |_elapsed| ArchiveError::Local(format!("no answer in {SEARCH_TIMEOUT:?}"));
+        rt::timeout(SEARCH_TIMEOUT, Box::pin(reading)).await.map_err(no_answer)?
+    }
+
+    /// See [`RelatedTimeline::select`].
+    pub async fn related(store: &ArchiveStore, origin: &BackupOrigin) -> Result<Vec<RelatedTimeline>, ArchiveError> {
+        Ok(RelatedTimeline::select(Self::read_timelines(store).await?, origin))
     }
 
     /// What a restore can learn of this timeline's cluster before it downloads a state.

@@ -8,6 +8,7 @@
 //! the clusters that may still be primaries, where it is *the mark*. Retention keeps them all.
 
 mod lineage;
+mod liveness;
 mod secondaries;
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use holdfast_proto::v1::ReplicatedCluster;
 use prost::Message as _;
 
 pub use self::lineage::RelatedTimeline;
+pub use self::liveness::{Liveness, OBSERVATION_TIME};
 use super::error::split_damage;
 use super::objects::{EPOCHS, numbers_in};
 use super::{Archive, ArchiveError, ObjectInfo};

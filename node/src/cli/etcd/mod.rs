@@ -3,7 +3,7 @@
 //! ```text
 //!   etcd --name n1 --data-dir d ...       flags.rs: parsed like Go
 //!   ETCD_NAME=n1                          config/: settings, ignored flags, rejected flags
-//!   etcd --config-file etcd.yml           serve.rs: the same member as under the other name
+//!   etcd --config-file etcd.yml           serve/: the same member as under the other name
 //!   etcd grpc-proxy start ...             grpc_proxy.rs: the agent
 //! ```
 //!
@@ -43,7 +43,7 @@ pub fn run(words: &[String]) -> u8 {
     };
     let environment = serve::environment();
     let file = config_file.map(PathBuf::from).or_else(|| config_file_of(&environment));
-    match serve::configure(CompatMode::Etcd, &flags, &environment, file.as_deref()) {
+    match holdfast_node::config::configure(CompatMode::Etcd, &flags, &environment, file.as_deref()) {
         Ok(config) => start(config, words),
         Err(ConfigError::Invalid { from: Source::Flag, setting, given, expected }) => {
             let name = setting.trim_start_matches('-');

@@ -52,6 +52,9 @@ enum ProbeError {
     Status(Status),
 }
 
+/// Returns what this cluster has replaced.
+type OwnReplacement<'a> = &'a (dyn Fn() -> Option<ClusterReplacement> + Sync);
+
 impl Probe {
     fn is_for_view(&self) -> bool {
         self.is_in_use && self.purpose == VIEW_PURPOSE
@@ -67,7 +70,8 @@ pub async fn run(health: Arc<Health>) {
         health.update_upstreams();
     };
     let has_leader = || !health.has(Condition::NoLeader);
-    let replacement = probe_all(health.member.peers(), &health.view, has_leader, on_result).await;
+    let own = || health.member.replacement();
+    let replacement = probe_all(health.member.peers(), &health.view, &own, has_leader, on_result).await;
     health.member.stop_as_replaced(&replacement).await;
 }
 
@@ -75,6 +79,7 @@ pub async fn run(health: Arc<Health>) {
 async fn probe_all(
     peers: &PeerPool,
     view: &ClusterView,
+    own: OwnReplacement<'_>,
     has_leader: impl Fn() -> bool,
     on_result: impl Fn(MemberId, Option<Report>),
 ) -> ClusterReplacement {
@@ -94,7 +99,7 @@ async fn probe_all(
                 && !removed_at.contains_key(&probe.member)
         };
         for probe in all_probes(peers).into_iter().filter(is_due).filter(|probe| running.insert(probe.clone())) {
-            results.push(async move { (rt::now(), send(peers, view, &probe).await, probe) });
+            results.push(async move { (rt::now(), send(peers, view, own, &probe).await, probe) });
         }
         let take_results = async {
             while let Some((sent_at, result, probe)) = results.next().await {
@@ -136,7 +141,12 @@ fn all_probes(peers: &PeerPool) -> Vec<Probe> {
     in_use.chain(peers.unconfirmed_urls().into_iter().map(awaited)).collect()
 }
 
-async fn send(peers: &PeerPool, view: &ClusterView, probe: &Probe) -> Result<HelloResponse, ProbeError> {
+async fn send(
+    peers: &PeerPool,
+    view: &ClusterView,
+    own: OwnReplacement<'_>,
+    probe: &Probe,
+) -> Result<HelloResponse, ProbeError> {
     let channel = peers.dialback_channel(&probe.url, probe.purpose).map_err(ProbeError::Url)?;
     let mut client = peer_client(peers.dialer().proofs().prove_to(probe.member, channel));
     let may_pause = view.may_pause.lock().get(&probe.member).copied().filter(|_| probe.is_for_view());
@@ -144,7 +154,7 @@ async fn send(peers: &PeerPool, view: &ClusterView, probe: &Probe) -> Result<Hel
     // Longer than other queries, because a connection is given up after it.
     let answer = rt::timeout(view.answer_timeout * 5 / 2, Box::pin(client.hello(request))).await;
     let status = answer.map_err(|_elapsed| ProbeError::Timeout)?.map_err(ProbeError::Status)?.into_inner();
-    if let Some(replacement) = peers.replacement_in(&status) {
+    if let Some(replacement) = peers.replacement_in(&status, own) {
         return Err(ProbeError::Replaced(replacement));
     }
     if peers.is_answer_of(probe.member, &status) { Ok(status) } else { Err(ProbeError::OtherMember) }
@@ -218,7 +228,7 @@ mod tests {
 
     fn start_probes(peers: &PeerPool) {
         let (peers, view) = (peers.clone(), ClusterView::new(Duration::from_secs(1)));
-        rt::spawn(async move { probe_all(&peers, &view, || false, |_, _| {}).await });
+        rt::spawn(async move { probe_all(&peers, &view, &|| None, || false, |_, _| {}).await });
     }
 
     #[tokio::test]

@@ -18,7 +18,7 @@ use crate::archive::{Archive, ArchiveStore, Progress, check_url, read_key_file};
 use crate::etcd_snapshot::{DigestCheck, SnapshotReader, is_encrypted};
 use crate::net::Dialer;
 use crate::node::first_state::{
-    Backup, FirstState, FirstStateError, FirstStateSummary, NewCluster, NewRevisions, Primary, Restore, Source,
+    Backup, FirstState, FirstStateError, NewCluster, NewRevisions, Primary, Restore, Source,
 };
 use crate::node::io::Io;
 use crate::node::settings::Settings;
@@ -69,16 +69,16 @@ impl Creation<'_> {
             feature_level: levels.fold(self.settings.feature_level, FeatureLevel::min),
             root_password_hash,
             replaced_history_ids: predecessors.iter().flat_map(Predecessors::history_ids).collect(),
+            recovery: None,
         };
-        let (cluster, summary) = state.write(self.io, self.progress).await.map_err(describe)?;
-        check_complete(&summary)?;
+        let (cluster, summary) = state.write(self.io, self.progress).await.map_err(FirstStateError::without_bump)?;
+        summary.check_complete()?;
         let is_copy = predecessors.as_ref().is_some_and(Predecessors::is_empty);
         if let Some(predecessors) = predecessors {
             self.progress.begin("stopping the old cluster", 0);
             predecessors.replace(cluster, self.dialer, confirmation).await.map_err(|error| error.to_string())?;
         }
-        let problems = summary.problems.iter().map(|problem| format!("archive damaged: {problem}"));
-        let warnings = problems.chain(summary.warnings).chain(warnings).collect();
+        let warnings = [summary.notes(), warnings].concat();
         Ok(Created { cluster_id: cluster.0, point: summary.point, warnings, is_copy })
     }
 
@@ -129,7 +129,9 @@ impl Creation<'_> {
             }
             Some(init_request::Source::Archive(source)) => {
                 let (_, store, archive) = self.open_archive(&source.url, &source.timeline).await?;
-                Backup::archive(store, archive, source.target.unwrap_or_default()).await.map_err(describe)?
+                Backup::archive(store, archive, source.target.unwrap_or_default())
+                    .await
+                    .map_err(FirstStateError::without_bump)?
             }
             Some(init_request::Source::SnapshotFile(file)) => self.open_snapshot(file.into(), warnings).await?,
         };
@@ -151,7 +153,7 @@ impl Creation<'_> {
             let keys = snapshot_keys(&*disk, &file, key_file)?;
             let snapshot = SnapshotReader::open_with_keys(&*disk, &file, DigestCheck::Required, &keys);
             let backup = Backup::snapshot(snapshot.map_err(|error| error.to_string())?, store);
-            Ok((backup.map_err(describe)?, !keys.is_empty()))
+            Ok((backup.map_err(FirstStateError::without_bump)?, !keys.is_empty()))
         })
         .await?;
         if keys.is_any() && !was_encrypted {
@@ -195,28 +197,6 @@ fn snapshot_keys(
     }
 }
 
-/// A warning may go unread, and the cluster would take writes at once.
-fn check_complete(summary: &FirstStateSummary) -> Result<(), String> {
-    if !summary.is_incomplete {
-        return Ok(());
-    }
-    Err(format!(
-        "writes before the target may be missing: {}; the last provable point is {}; to accept it, use --to \
-         'revision {}'",
-        summary.warnings.join("; "),
-        summary.point,
-        summary.revision
-    ))
-}
-
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, String> {
     rt::spawn_blocking(work).await.map_err(|error| error.to_string())?
-}
-
-fn describe(error: FirstStateError) -> String {
-    match error {
-        // Its advice names a flag that `init` lacks.
-        FirstStateError::Clock { behind, .. } => format!("{behind}; correct the clock"),
-        other => other.to_string(),
-    }
 }

@@ -28,7 +28,7 @@ use tonic::{Code, Status};
 
 use super::creation::Creation;
 use super::service::{BootstrapService, InitCall};
-use super::{HELLO_TIMEOUT, initial_member_identity};
+use super::{HELLO_TIMEOUT, Rejection, initial_member_identity};
 use crate::api::audit_init;
 use crate::archive::Progress;
 use crate::net::{self, Dialer};
@@ -40,17 +40,9 @@ use crate::node::settings::Settings;
 
 /// Below the data directory: a data directory that is being written, and one that is complete.
 const UNFINISHED: &str = "first-state.tmp";
-const FINISHED: &str = "first-state";
+pub const FINISHED: &str = "first-state";
 pub(super) const STATE: &str = "state";
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Why no cluster is created.
-#[derive(Debug, PartialEq, Eq)]
-enum Rejection {
-    /// May pass by itself.
-    NotYet(String),
-    Final(String),
-}
 
 /// Returns whether this member has the first state of a new cluster now.
 pub async fn answer(
@@ -108,7 +100,7 @@ pub async fn answer(
     Ok(is_created)
 }
 
-async fn audit(settings: &Settings, io: &Io, remote: Option<SocketAddr>, about: String) -> Result<(), StartError> {
+pub async fn audit(settings: &Settings, io: &Io, remote: Option<SocketAddr>, about: String) -> Result<(), StartError> {
     let (settings, disk) = (settings.clone(), Arc::clone(&io.disk));
     spawn_disk_work(move || {
         let settings = marker::apply_marker(settings, &*disk)?;

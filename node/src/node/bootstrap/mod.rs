@@ -28,12 +28,13 @@ use holdfast_base::types::{ClusterId, FeatureLevel, MemberId, UnsupportedLevel, 
 use holdfast_proto::peer::{HelloRequest, HelloResponse};
 use tonic::Response;
 
+pub use self::init::{FINISHED as FIRST_STATE, audit as audit_creation, install as install_first_state};
 use super::data_dir::identity::NodeIdentity;
 use crate::net::{self, Dialer};
 use crate::node::settings::{ClusterState, Settings};
 use crate::raft::{MemberAttributes, PeerPool, peer_client};
 
-const HELLO_TIMEOUT: Duration = Duration::from_millis(1500);
+pub const HELLO_TIMEOUT: Duration = Duration::from_millis(1500);
 
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
@@ -73,6 +74,14 @@ pub enum BootstrapError {
         FeatureLevel::MINIMUM
     )]
     ClusterTooOld { level: FeatureLevel },
+}
+
+/// Why no cluster is created.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Rejection {
+    /// May pass by itself.
+    NotYet(String),
+    Final(String),
 }
 
 /// The value of `--confirm-new-cluster` that covers every code, but for the replacement of a running cluster.

@@ -10,16 +10,15 @@
 //! replaced only if the operator confirms it: one of its members answers, or its uploads go on.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::try_join_all;
 use holdfast_base::types::ClusterId;
 use holdfast_base::{mutant_active, rt};
 use holdfast_proto::peer::{BackupOrigin, ClusterReplacement, HelloRequest};
 
 use super::{CONFIRM_ALWAYS, confirmation_code, confirms, query_urls};
-use crate::archive::{Archive, ArchiveError, LOG_END_INTERVAL, RelatedTimeline};
+use crate::archive::{Archive, ArchiveError, Liveness};
 use crate::net::Dialer;
 use crate::node::StartError;
 use crate::node::first_state::marker::{self, RestoreOrigin};
@@ -28,13 +27,8 @@ use crate::node::io::Io;
 use crate::node::open::spawn_disk_work;
 use crate::node::settings::Settings;
 
-/// A cluster that is alive uploads within this time of a signal.
-const OBSERVATION_TIME: Duration = LOG_END_INTERVAL.saturating_add(Duration::from_secs(3));
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A timeline without an upload for this long is not observed. Far more than clocks differ.
-const SILENCE_MS_MIN: u64 = 15 * 60 * 1000;
 /// The leader of a running cluster finds the mark within two seconds, and its members learn of it a second later.
-const STOP_TIME: Duration = Duration::from_secs(6);
+pub const STOP_TIME: Duration = Duration::from_secs(6);
 
 #[derive(Debug, thiserror::Error)]
 pub enum PredecessorError {
@@ -59,9 +53,7 @@ pub struct Predecessors {
     /// Of their members, without this member's own.
     peer_urls: Vec<String>,
     /// In the archive of the restored cluster, as of [`Self::find`].
-    timelines: Vec<RelatedTimeline>,
-    /// When a sign of life was requested from their clusters.
-    signaled_at: OnceLock<rt::Instant>,
+    archived: Liveness,
     /// Why that archive cannot be read, and the code that confirms it.
     unreadable: Option<(String, String)>,
     /// Of the restored cluster.
@@ -93,7 +85,7 @@ impl Predecessors {
         let peer_urls =
             peer_urls.into_iter().filter(|url| !settings.advertise_peer_urls.contains(url)).cloned().collect();
         let cluster_name = settings.cluster_name.clone();
-        Self { history_ids, peer_urls, timelines, signaled_at: OnceLock::new(), unreadable, cluster_name }
+        Self { history_ids, peer_urls, archived: Liveness::of(timelines), unreadable, cluster_name }
     }
 
     /// For a directory that was restored without `init`, and so without the member's settings. Call it before the other
@@ -112,14 +104,14 @@ impl Predecessors {
         let old = Self::find(settings, io, &backup, &cluster).await;
         let mut obstacle = old.check_stopped(dialer, &settings.confirmed_new_cluster).await.err();
         // Without timelines, the archive has nothing to compare, or the operator has confirmed that it is unreadable.
-        if let Some(checks) = checks.filter(|_| obstacle.is_none() && !old.timelines.is_empty()) {
+        if let Some(checks) = checks.filter(|_| obstacle.is_none() && !old.archived.timelines.is_empty()) {
             obstacle = Box::pin(checks.run(&backup, settings, io)).await.err().map(PredecessorError::Restore);
         }
         Ok(Some((old, obstacle)))
     }
 
     pub fn is_empty(&self) -> bool {
-        self.history_ids.is_empty() && self.timelines.is_empty()
+        self.history_ids.is_empty() && self.archived.timelines.is_empty()
     }
 
     pub fn history_ids(&self) -> Vec<u64> {
@@ -136,7 +128,8 @@ impl Predecessors {
         }
         let mut signs = self.answering_members(dialer).await;
         if signs.is_empty() {
-            signs.extend(self.uploading_cluster().await?);
+            let uploading = self.archived.uploading_cluster().await?;
+            signs.extend(uploading.map(|cluster| format!("{cluster} uploads to this archive")));
         }
         // Of all of them, so that it stays the same while members start and stop.
         let code = confirmation_code("replace", format!("{:?}", self.history_ids).as_bytes());
@@ -150,9 +143,13 @@ impl Predecessors {
     pub async fn replace(&self, by: ClusterId, dialer: &Dialer, confirmation: &str) -> Result<(), PredecessorError> {
         let is_running = self.check_stopped(dialer, confirmation).await?;
         let cluster_name = self.cluster_name.clone();
-        let replacement =
-            ClusterReplacement { cluster_id: by.0, cluster_name, replaced_history_ids: self.history_ids() };
-        for timeline in self.timelines.iter().filter(|_| !mutant_active!(RestoreLeavesNoMark)) {
+        let replacement = ClusterReplacement {
+            cluster_id: by.0,
+            cluster_name,
+            replaced_history_ids: self.history_ids(),
+            ..Default::default()
+        };
+        for timeline in self.archived.timelines.iter().filter(|_| !mutant_active!(RestoreLeavesNoMark)) {
             timeline.archive.put_replacement(&replacement).await?;
             tracing::info!(event = "restore", timeline = timeline.archive.timeline(), "old cluster marked as replaced");
         }
@@ -172,32 +169,5 @@ impl Predecessors {
             .iter()
             .map(|(url, hello)| format!("a member of {} answers at {url}", ClusterId(hello.cluster_id)))
             .collect()
-    }
-
-    /// Compares listings, because the clocks of this machine and of the store may differ.
-    async fn uploading_cluster(&self) -> Result<Option<String>, ArchiveError> {
-        let is_recent = |unix_ms: u64| rt::wall_unix_ms().saturating_sub(unix_ms) < SILENCE_MS_MIN;
-        let observed: Vec<_> = self.timelines.iter().filter(|timeline| timeline.replaced_by.is_none()).collect();
-        let may_be_alive = observed.iter().any(|timeline| timeline.last_upload_unix_ms().is_none_or(is_recent));
-        let signaled_at = match self.signaled_at.get() {
-            Some(at) => *at,
-            None => {
-                try_join_all(observed.iter().filter(|_| may_be_alive).map(|timeline| timeline.archive.signal()))
-                    .await?;
-                *self.signaled_at.get_or_init(rt::now)
-            }
-        };
-        loop {
-            let is_last = !may_be_alive || rt::elapsed_since(signaled_at) >= OBSERVATION_TIME;
-            let signs = try_join_all(observed.iter().map(|timeline| timeline.archive.last_sign_of_life())).await?;
-            let changed = observed.iter().zip(signs).find(|(found, sign)| found.last_sign_of_life != *sign);
-            if let Some((timeline, _)) = changed {
-                return Ok(Some(format!("{} uploads to this archive", ClusterId(timeline.cluster_id))));
-            }
-            if is_last {
-                return Ok(None);
-            }
-            rt::sleep(POLL_INTERVAL).await;
-        }
     }
 }

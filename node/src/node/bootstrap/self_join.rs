@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use holdfast_base::types::{ClusterId, Conditions, FeatureLevel, MemberId};
 use holdfast_base::{mutant_active, rt};
-use holdfast_proto::peer::{ChangeMembersRequest, Envelope, HelloRequest, HelloResponse, MemberInfo};
+use holdfast_proto::peer::{
+    ChangeMembersRequest, ClusterReplacement, Envelope, HelloRequest, HelloResponse, MemberInfo,
+};
 use holdfast_proto::status_text::{START_JOINS, START_NEEDS_CLUSTER};
 
 use super::service::BootstrapService;
@@ -27,6 +29,7 @@ use crate::node::data_dir::identity::NodeIdentity;
 use crate::node::first_state::marker;
 use crate::node::io::Io;
 use crate::node::open::{load_identity, spawn_disk_work};
+use crate::node::recovery::{Local, Recovery, set_aside};
 use crate::node::settings::Settings;
 use crate::node::startup::ports::StartupPorts;
 use crate::node::startup::router::SwappableRouter;
@@ -48,29 +51,35 @@ pub async fn run(
     ports: &StartupPorts,
 ) -> Result<Settings, StartError> {
     let (disk, dir) = (Arc::clone(&io.disk), settings.data_dir.clone());
-    let is_empty = spawn_disk_work(move || {
-        init::install(&*disk, &dir).map_err(|source| StartError::Directory { path: dir.clone(), source })?;
+    let read = spawn_disk_work(move || {
         // A lost identity is reported when the member opens.
-        Ok(!has_data(&*disk, &dir) && load_identity(&*disk, &dir).is_ok())
+        Ok((!has_data(&*disk, &dir) && load_identity(&*disk, &dir).is_ok(), set_aside::last_notice(&*disk, &dir)))
     });
-    if is_empty.await? {
+    if let (true, notice) = read.await? {
         earlier_data::reject_old_wal(&settings, io).await?;
         let signs = earlier_data::signs_on_disk(&settings, io).await?;
         let (service, mut init_calls) = BootstrapService::new(&settings, ports.status(), signs);
-        peer_port.replace(service.peer_routes());
+        let recovery = Recovery::start(&settings, io, dialer, Local::Empty(service.clone()));
+        peer_port.replace(service.peer_routes(recovery.clone()));
         ports.set_bootstrap(Some(service.for_clients()));
-        let mut attempts = Attempts::new(&settings, dialer, ports.status(), false);
+        let mut attempts = Attempts { notice, ..Attempts::new(&settings, dialer, ports.status(), false) };
+        let mut init_call = None;
         let identity = loop {
+            let mut is_empty = recovery.turn.lock().await;
+            if let Some(call) = init_call.take()
+                && Box::pin(init::answer(&settings, io, dialer, &service, call)).await?
+            {
+                *is_empty = false;
+                break None;
+            }
             let joined = attempts.next().await?;
             service.set_cluster(attempts.cluster);
             if joined.is_some() {
+                *is_empty = false;
                 break joined;
             }
-            if let Ok(Some(call)) = rt::timeout(QUERY_INTERVAL, init_calls.recv()).await
-                && Box::pin(init::answer(&settings, io, dialer, &service, call)).await?
-            {
-                break None;
-            }
+            drop(is_empty);
+            init_call = rt::timeout(QUERY_INTERVAL, init_calls.recv()).await.ok().flatten();
         };
         peer_port.close();
         ports.set_bootstrap(None);
@@ -101,6 +110,8 @@ struct Attempts<'a> {
     joiner: Joiner,
     /// The cluster that the last attempt has found.
     cluster: Option<ClusterId>,
+    /// Of the recovery for which this member has set its data aside.
+    notice: Option<ClusterReplacement>,
     logged: rt::KeyedLogLimit<()>,
 }
 
@@ -117,18 +128,30 @@ impl<'a> Attempts<'a> {
             role: settings.role,
             was_removed,
         };
-        Self { settings, dialer, status, joiner, cluster: None, logged: rt::KeyedLogLimit::default() }
+        Self { settings, dialer, status, joiner, cluster: None, notice: None, logged: rt::KeyedLogLimit::default() }
     }
 
     /// `None` if the member must wait. The reason goes to the log and to the probes.
     async fn next(&mut self) -> Result<Option<NodeIdentity>, StartError> {
-        let Replies { answers, errors } = query_all_peers(self.settings, self.dialer, HelloRequest::default()).await;
+        let Replies { mut answers, errors } =
+            query_all_peers(self.settings, self.dialer, HelloRequest::default()).await;
+        // Members of a recovered cluster's predecessor run until they learn of it.
+        let notices = answers.iter().filter_map(|(_, hello)| hello.replacement.clone()).chain(self.notice.clone());
+        let notices: Vec<_> = notices.filter(ClusterReplacement::is_recovery).collect();
+        let is_ended = |hello: &HelloResponse, notice: &ClusterReplacement| {
+            let is_outranked = hello.replacement.as_ref().is_some_and(|own| notice.outranks(own));
+            notice.stops(hello.cluster_id, hello.history_id)
+                || (is_outranked && !hello.replacement.iter().any(|own| own.replaced_cluster_id == notice.cluster_id))
+        };
+        answers.retain(|(_, hello)| !notices.iter().any(|notice| is_ended(hello, notice)));
         let newest = newest_answer(&self.settings.cluster_name, &answers)?;
         self.cluster = newest.map(|hello| ClusterId(hello.cluster_id));
         let (cause, obstacle) = match newest {
             None => (
                 START_NEEDS_CLUSTER,
-                "for a new cluster, run `holdfastctl init`; else start a member of --join that has the data".to_owned(),
+                "for a new cluster, run `holdfastctl init`; else start a member of --join that has the data, or see \
+                 docs/runbooks/recover.md"
+                    .to_owned(),
             ),
             Some(hello) => match self.join(hello).await? {
                 Ok(member) => {

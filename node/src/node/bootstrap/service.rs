@@ -8,13 +8,14 @@ use holdfast_base::rt;
 use holdfast_base::types::ClusterId;
 use holdfast_proto::peer::bootstrap_server::{Bootstrap, BootstrapServer};
 use holdfast_proto::peer::init_response::Result as InitResult;
-use holdfast_proto::peer::{Blank, EmptyMember, InitRequest, InitResponse, raft_server};
+use holdfast_proto::peer::{Blank, EmptyMember, InitRequest, InitResponse, RecoveryStanding, raft_server};
+use holdfast_proto::v1::{ExecuteRecoveryRequest, RecoveryRequest, RecoveryStatus};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
-use crate::api::client_address;
+use crate::api::{Recover, client_address};
 use crate::node::settings::Settings;
 use crate::node::startup::router::reject_early_request;
 use crate::node::startup::status::StartupStatus;
@@ -40,6 +41,8 @@ pub struct BootstrapService {
     last_raft_call: Arc<Mutex<Option<rt::Instant>>>,
     /// `None` on the client port.
     init_calls: Option<mpsc::Sender<InitCall>>,
+    /// The same.
+    recovery: Option<Arc<dyn Recover>>,
 }
 
 impl BootstrapService {
@@ -65,12 +68,13 @@ impl BootstrapService {
             started: rt::now(),
             last_raft_call: Arc::default(),
             init_calls: Some(sender),
+            recovery: None,
         };
         (service, receiver)
     }
 
     /// Hello is rejected, because this member has no id.
-    pub fn peer_routes(&self) -> axum::Router {
+    pub fn peer_routes(&self, recovery: Arc<dyn Recover>) -> axum::Router {
         let last_raft_call = Arc::clone(&self.last_raft_call);
         let reject = move |request: axum::extract::Request| {
             if request.uri().path().split('/').nth(1) == Some(raft_server::SERVICE_NAME) {
@@ -78,7 +82,8 @@ impl BootstrapService {
             }
             reject_early_request(request)
         };
-        Routes::new(self.clone().into_server()).prepare().into_axum_router().fallback(reject)
+        let service = Self { recovery: Some(recovery), ..self.clone() };
+        Routes::new(service.into_server()).prepare().into_axum_router().fallback(reject)
     }
 
     pub fn for_clients(&self) -> BootstrapServer<Self> {
@@ -105,6 +110,14 @@ impl BootstrapService {
         self.member.lock().cluster_id = found.map_or(0, |cluster| cluster.0);
     }
 
+    pub fn set_recovery_standing(&self, standing: RecoveryStanding) {
+        self.member.lock().recovery = Some(standing);
+    }
+
+    fn recovery(&self) -> Result<Arc<dyn Recover>, Status> {
+        self.recovery.clone().ok_or_else(only_peers)
+    }
+
     /// `None` when the attempt has failed.
     pub fn set_creating(&self, request: Option<&InitRequest>) {
         let mut member = self.member.lock();
@@ -117,6 +130,10 @@ impl BootstrapService {
     }
 }
 
+fn only_peers() -> Status {
+    Status::permission_denied("holdfast: this call is served only on the peer port")
+}
+
 impl Bootstrap for BootstrapService {
     async fn describe(&self, _: Request<Blank>) -> Result<Response<EmptyMember>, Status> {
         let member = self.member();
@@ -127,8 +144,19 @@ impl Bootstrap for BootstrapService {
         Ok(Response::new(EmptyMember { peer_urls, step, cluster_id, is_creating, ..EmptyMember::default() }))
     }
 
+    async fn plan_recovery(&self, request: Request<RecoveryRequest>) -> Result<Response<RecoveryStatus>, Status> {
+        self.recovery()?.plan(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn execute_recovery(
+        &self,
+        request: Request<ExecuteRecoveryRequest>,
+    ) -> Result<Response<RecoveryStatus>, Status> {
+        let remote = client_address(request.extensions());
+        self.recovery()?.execute(request.into_inner(), remote).await.map(Response::new)
+    }
+
     async fn init(&self, request: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {
-        let only_peers = || Status::permission_denied("holdfast: Init is served only on the peer port");
         let calls = self.init_calls.as_ref().ok_or_else(only_peers)?;
         let (reply, answer) = oneshot::channel();
         let is_creating = self.member.lock().is_creating;

@@ -3,6 +3,7 @@
 //! ```text
 //!   directories.rs      checks and locks the directories, before any data is opened
 //!   identity.rs         the ids of the cluster and the member: determined once, checked at every start
+//!   member_files.rs     all files that belong to that identity
 //!   known_peers.rs      the peer URLs of the other members
 //!   peer_addresses.rs   the last IP addresses of their host names
 //! ```
@@ -12,6 +13,7 @@
 pub(super) mod directories;
 pub(crate) mod identity;
 pub(crate) mod known_peers;
+pub(super) mod member_files;
 pub(super) mod peer_addresses;
 #[cfg(test)]
 mod tests;

@@ -1,16 +1,19 @@
-//! A snapshot or an archive as the source of a first state.
+//! A snapshot, an archive or the data of a member as the source of a first state.
 
 use std::sync::Arc;
 
 use holdfast_base::codec::hex;
 use holdfast_base::types::{FeatureLevel, Revision};
 use holdfast_proto::peer::{BackupOrigin, RestoredUsers};
+use holdfast_proto::utc_text;
 use holdfast_proto::v1::RestoreTarget;
 use holdfast_store::state;
 use holdfast_store::storage::Engine;
 
 use super::newest::{DeferredChecks, Newest, StateFacts, check_role};
-use super::{FirstStateError, FirstStateSummary, Loaded, NewRevisions, Role, blocking, create_engine, users};
+use super::{
+    FirstStateError, FirstStateSummary, Loaded, MemberData, NewRevisions, Role, blocking, create_engine, users,
+};
 use crate::archive::{Archive, ArchiveStore, Progress, Restored, Stop, Workspace};
 use crate::etcd_snapshot::{ImportSummary, SnapshotReader, import};
 
@@ -24,6 +27,7 @@ pub struct Backup {
 enum Content {
     Snapshot(Arc<SnapshotReader>),
     Archive(Archive, RestoreTarget),
+    Member(MemberData),
 }
 
 /// A backup, and the operator's choices.
@@ -49,6 +53,17 @@ impl Backup {
         let index = if Stop::from(target) == Stop::End { u64::MAX } else { 0 };
         let origin = BackupOrigin { index, ..archive.origin().await? };
         Ok(Self { content: Content::Archive(archive, target), origin, store: Some(store) })
+    }
+
+    /// Blocks.
+    pub fn member(data: MemberData) -> Result<Self, FirstStateError> {
+        let origin = state::origin(&*data.engine.view())?;
+        Ok(Self { content: Content::Member(data), origin, store: None })
+    }
+
+    /// For a cluster that knows its newest role and users itself, so that they need not be restored too.
+    pub fn without_comparison(self) -> Self {
+        Self { store: None, ..self }
     }
 
     pub fn origin(&self) -> &BackupOrigin {
@@ -82,6 +97,21 @@ impl Backup {
                 let fingerprint = format!("{}/{}/{}", archive.timeline(), restored.applied.index, restored.revision);
                 Ok(Loaded::from_archive(restored, fingerprint, role))
             }
+            Content::Member(data) => {
+                progress.begin("applying the tail of the log", 0);
+                let (engine, end) = data.copy(workspace).await?;
+                progress.begin("verifying the state", 0);
+                let copy = Arc::clone(&engine);
+                blocking(move || Ok(copy.verify()?)).await?;
+                let summary = FirstStateSummary {
+                    point: format!("revision {}, written {}", end.revision, utc_text(end.unix_ms)),
+                    revision: end.revision,
+                    committed_revision: Some(end.committed_revision),
+                    warnings: end.stop.iter().map(ToString::to_string).collect(),
+                    ..Default::default()
+                };
+                Ok(Loaded { engine, fingerprint: end.last.to_string(), role, summary })
+            }
         }
     }
 }
@@ -91,7 +121,16 @@ impl Loaded {
         let point = restored.point();
         let Restored { engine, revision, downloaded_bytes, problems, warnings, is_complete, .. } = restored;
         let is_incomplete = !is_complete;
-        let summary = FirstStateSummary { point, revision, downloaded_bytes, problems, warnings, is_incomplete };
+        let committed_revision = None;
+        let summary = FirstStateSummary {
+            point,
+            revision,
+            committed_revision,
+            downloaded_bytes,
+            problems,
+            warnings,
+            is_incomplete,
+        };
         Self { engine, fingerprint, role, summary }
     }
 }

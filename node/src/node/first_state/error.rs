@@ -66,6 +66,14 @@ pub enum FirstStateError {
 }
 
 impl FirstStateError {
+    /// For a command that lacks `--bump-revision`.
+    pub fn without_bump(self) -> String {
+        match self {
+            Self::Clock { behind, .. } => format!("{behind}; correct the clock"),
+            other => other.to_string(),
+        }
+    }
+
     pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> Self {
         move |source| Self::Io { path: path.to_owned(), source }
     }

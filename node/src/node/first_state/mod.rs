@@ -1,4 +1,4 @@
-//! The first state of a new cluster, for `init`, `restore` and `snapshot restore`. See decisions/0015.
+//! The first state of a new cluster, for `init`, `recover` and the restores. See decisions/0015.
 //!
 //! ```text
 //!   empty --------------------.
@@ -17,6 +17,7 @@ mod backup;
 mod data_dir;
 mod error;
 pub(super) mod marker;
+mod member_data;
 mod new_cluster;
 mod newest;
 mod revisions;
@@ -29,7 +30,7 @@ use std::sync::Arc;
 use holdfast_base::rt;
 use holdfast_base::types::{ClusterId, FeatureLevel, Revision};
 use holdfast_proto::log::Replication;
-use holdfast_proto::peer::BackupOrigin;
+use holdfast_proto::peer::{BackupOrigin, RecoveryRecord};
 use holdfast_store::state::{self, NewPrimary};
 use holdfast_store::storage::{Engine, Store};
 use holdfast_store::wal::Wal;
@@ -39,6 +40,7 @@ use self::data_dir::NewDataDir;
 pub use self::data_dir::is_unfinished;
 pub use self::error::FirstStateError;
 use self::marker::{BOOTSTRAP_LOG_ID, RestoreOrigin};
+pub use self::member_data::{DataEnd, MemberData};
 pub use self::new_cluster::NewCluster;
 use self::newest::DeferredChecks;
 pub use self::revisions::NewRevisions;
@@ -69,6 +71,17 @@ pub struct FirstState {
     pub root_password_hash: Option<String>,
     /// Histories that the cluster replaces, beside one whose peer URLs it takes.
     pub replaced_history_ids: Vec<u64>,
+    pub recovery: Option<Recovering>,
+}
+
+/// What a recovery adds.
+pub struct Recovering {
+    /// The end of the source is filled in.
+    pub record: RecoveryRecord,
+    /// The state whose users, roles and passwords replace those of the source.
+    pub newest_users: Option<Arc<Store>>,
+    /// Space that a restore leaves to the member that runs on this disk.
+    pub reserved_bytes: u64,
 }
 
 /// What was taken from the source.
@@ -77,6 +90,8 @@ pub struct FirstStateSummary {
     /// The point in the source, for people. Empty for an empty cluster.
     pub point: String,
     pub revision: Revision,
+    /// Set if later revisions may never have been committed.
+    pub committed_revision: Option<Revision>,
     pub downloaded_bytes: u64,
     /// Damage that the restore has met.
     pub problems: Vec<String>,
@@ -84,6 +99,28 @@ pub struct FirstStateSummary {
     pub warnings: Vec<String>,
     /// Whether writes before the target may be missing.
     pub is_incomplete: bool,
+}
+
+impl FirstStateSummary {
+    /// A warning may go unread, and the cluster would take writes at once.
+    pub fn check_complete(&self) -> Result<(), String> {
+        if !self.is_incomplete {
+            return Ok(());
+        }
+        Err(format!(
+            "writes before the target may be missing: {}; the last provable point is {}; to accept it, use --to \
+         'revision {}'",
+            self.warnings.join("; "),
+            self.point,
+            self.revision
+        ))
+    }
+
+    /// For the operator.
+    pub fn notes(&self) -> Vec<String> {
+        let problems = self.problems.iter().map(|problem| format!("archive damaged: {problem}"));
+        problems.chain(self.warnings.iter().cloned()).collect()
+    }
 }
 
 /// The state of the source, in the workspace.
@@ -112,7 +149,8 @@ impl FirstState {
         let (state, own_io) = (Arc::new(self), io.clone());
         let creating = Arc::clone(&state);
         let mut dirs = blocking(move || creating.create_dirs(&own_io)).await?;
-        let workspace = workspace_in(&state.data_dirs[0].1, io);
+        let reserved_bytes = state.recovery.as_ref().map_or(0, |recovery| recovery.reserved_bytes);
+        let workspace = Workspace { reserved_bytes, ..workspace_in(&state.data_dirs[0].1, io) };
         let loaded = match &state.source {
             Source::Empty => load_empty(&workspace).await?,
             Source::Backup(restore) => Box::pin(restore.load(state.feature_level, &workspace, progress)).await?,
@@ -162,14 +200,17 @@ impl FirstState {
     fn begin(&self, loaded: Loaded, cluster: &NewCluster) -> Result<FirstStateSummary, FirstStateError> {
         let Loaded { engine, role, summary, .. } = loaded;
         let (log_id, membership) = (BOOTSTRAP_LOG_ID, cluster.membership());
-        let own_users = state::all_users(&*engine.view())?;
+        let (own_users, replaced_history_ids) = (state::all_users(&*engine.view())?, self.all_replaced(&*engine)?);
+        let record = self.recovery.as_ref().map(|it| it.with_end_of(&*engine, &summary)).transpose()?;
         match role {
             Role::Primary(users) => {
+                let newest = self.recovery.iter().flat_map(|recovery| &recovery.newest_users).next();
+                let users = newest.map(|store| state::all_users(&*store.engine().view())).transpose()?.or(users);
                 let users = match (&self.root_password_hash, users.as_ref().unwrap_or(&own_users)) {
                     (Some(hash), open) if !open.is_enabled => Some(users::with_root(open.clone(), hash)),
                     _ => users,
                 };
-                let (feature_level, replaced_history_ids) = (self.feature_level, self.all_replaced(&*engine)?);
+                let (feature_level, replaced_history_ids) = (self.feature_level, replaced_history_ids.clone());
                 let primary = NewPrimary { log_id, membership, feature_level, replaced_history_ids, users };
                 state::begin_cluster(&*engine, &primary)?;
             }
@@ -180,6 +221,9 @@ impl FirstState {
         }
         if let Source::Backup(restore) = &self.source {
             restore.record(&*engine, summary.revision)?;
+        }
+        if let Some(record) = record {
+            state::set_recovery(&*engine, &record, &replaced_history_ids)?;
         }
         engine.flush()?;
         Ok(summary)
@@ -221,6 +265,19 @@ impl FirstState {
                 .map_err(FirstStateError::at(dir))?;
         }
         Ok(())
+    }
+}
+
+impl Recovering {
+    fn with_end_of(&self, source: &dyn Engine, summary: &FirstStateSummary) -> Result<RecoveryRecord, FirstStateError> {
+        let view = source.view();
+        Ok(RecoveryRecord {
+            source_history_id: state::origin(&*view)?.history_id,
+            last_log: state::applied(&*view)?.map(Into::into),
+            revision: summary.revision.0,
+            committed_revision: summary.committed_revision.unwrap_or(summary.revision).0,
+            ..self.record.clone()
+        })
     }
 }
 

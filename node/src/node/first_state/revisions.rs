@@ -44,6 +44,14 @@ impl NewRevisions {
         (Self::Jump { bump, archived }, warning)
     }
 
+    /// Also above this revision.
+    pub fn above(self, issued: Revision) -> Self {
+        match self {
+            Self::Jump { bump, archived } => Self::Jump { bump, archived: archived.max(issued) },
+            Self::Kept => self,
+        }
+    }
+
     /// For the cluster's token, so that members that were restored with different choices reject each other.
     pub(super) fn token_suffix(self) -> String {
         match self {

@@ -11,6 +11,7 @@ use holdfast_store::storage::{self, View};
 use super::{FirstStateError, Loaded, Role};
 use crate::archive::{Archive, ArchiveError, Catalog, Progress, Restored, Stop, Workspace};
 
+#[derive(Clone)]
 pub struct Primary {
     pub archive: Archive,
     /// Of the archive.

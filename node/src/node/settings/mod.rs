@@ -1,5 +1,6 @@
 //! The settings of a node, resolved from the command line, the environment and the configuration file.
 
+mod check;
 mod security;
 mod shared;
 
@@ -13,6 +14,7 @@ use holdfast_store::wal::WalOptions;
 
 use crate::api::AuditSettings;
 use crate::archive::{ArchiveSettings, StoreAccess};
+use crate::config::Sources;
 use crate::gateway::HttpAccess;
 use crate::member::{AutoCompaction, LearnerPromotion, Placement};
 use crate::raft::Timing;
@@ -73,6 +75,8 @@ pub struct Settings {
     pub confirmed_new_cluster: String,
     /// Whether a member that has lost its vote or log replaces itself.
     pub rejoins: bool,
+    /// Whether the member recovers its cluster by itself if that has no quorum.
+    pub forces_new_cluster: bool,
     pub timing: Timing,
     pub limits: Limits,
     pub log: WalOptions,
@@ -89,6 +93,8 @@ pub struct Settings {
     pub store_access: StoreAccess,
     /// What does not have its default, as text by name, for the journal.
     pub given: BTreeMap<String, String>,
+    /// From which these settings were resolved. `None` if a program has set them.
+    pub sources: Option<Sources>,
     /// The highest level that this node supports. Another one than [`FeatureLevel::SUPPORTED`] is for tests, in which
     /// the node represents an earlier or later version.
     pub feature_level: FeatureLevel,

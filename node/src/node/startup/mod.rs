@@ -2,6 +2,7 @@
 //!
 //! `ports.rs` listens from the start and answers probes; `router.rs` replaces the handlers once the node is open.
 
+pub(super) mod jwt_keys;
 pub(super) mod ports;
 pub(super) mod publish;
 pub(super) mod replaced;

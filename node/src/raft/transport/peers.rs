@@ -186,9 +186,24 @@ impl PeerPool {
     }
 
     /// The restored cluster that has replaced this member's, if the answer names one. It may be from any cluster.
-    pub fn replacement_in(&self, answer: &peer::HelloResponse) -> Option<peer::ClusterReplacement> {
-        let own = self.inner.acknowledged.history_id();
-        answer.replacement.as_ref().filter(|it| it.replaces(own) && !mutant_active!(SuccessorIgnored)).cloned()
+    /// `own` returns what this cluster has replaced.
+    pub fn replacement_in(
+        &self,
+        answer: &peer::HelloResponse,
+        own: impl FnOnce() -> Option<peer::ClusterReplacement>,
+    ) -> Option<peer::ClusterReplacement> {
+        let (cluster, history) = (self.inner.cluster.0, self.inner.acknowledged.history_id());
+        let mut found = answer.replacement.clone().filter(|_| !mutant_active!(SuccessorIgnored))?;
+        if found.stops(cluster, history) {
+            return Some(found);
+        }
+        // A predecessor is no rival, whatever its clock has shown.
+        let is_outranked = |own: peer::ClusterReplacement| found.outranks(&own) && !own.replaces(answer.history_id);
+        if found.cluster_id == cluster || !found.is_recovery() || !own().is_some_and(is_outranked) {
+            return None;
+        }
+        found.replaced_history_ids.push(history);
+        Some(found)
     }
 
     /// Rejects messages for another member or cluster, and all messages if a peer has a record of votes or entries that

@@ -100,7 +100,7 @@ impl EntryInquiry<'_> {
         let mut client = self.peers.repair_client(member, Purpose::Vote)?;
         let request = peer::FindEntryRequest {
             envelope: Some(self.peers.envelope(member)),
-            entry: Some(peer::LogId { term: entry.term, index: entry.index }),
+            entry: Some(peer::LogId::from(entry)),
             term,
         };
         let query = rt::timeout(ANSWER_TIMEOUT, Box::pin(client.find_entry(request)));

@@ -14,9 +14,10 @@ use holdfast_client::proto::peer::init_request::{Archive, Follow, Source};
 use holdfast_client::proto::peer::init_response::{Created, Result as InitResult};
 use holdfast_client::proto::peer::{EmptyMember, InitRequest, RestoredUsers};
 use holdfast_client::proto::v1::RestoreTarget;
-use holdfast_client::{Client, Code, Error, Options};
+use holdfast_client::{Client, Code, Error};
 use tokio::time::sleep;
 
+use super::peer_port::{self, PeerPortArgs};
 use super::wait::{Goal, wait_until};
 use crate::failure::{Failure, warn};
 use crate::flags::values::positive_duration;
@@ -84,15 +85,8 @@ pub(crate) struct InitArgs {
     /// How long to wait for members that do not answer yet. A restore may take longer
     #[arg(long, default_value = "15s", value_parser = positive_duration)]
     pub(crate) timeout: Duration,
-    /// CA of the members' peer certificates [default: --cacert]
-    #[arg(long, env = "HOLDFASTCTL_PEER_CACERT", value_name = "FILE")]
-    pub(crate) peer_cacert: Option<PathBuf>,
-    /// A member's peer certificate [default: --cert]
-    #[arg(long, env = "HOLDFASTCTL_PEER_CERT", value_name = "FILE", requires = "peer_key")]
-    pub(crate) peer_cert: Option<PathBuf>,
-    /// Its private key [default: --key]
-    #[arg(long, env = "HOLDFASTCTL_PEER_KEY", value_name = "FILE", requires = "peer_cert")]
-    pub(crate) peer_key: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) peer_port: PeerPortArgs,
 }
 
 pub(super) fn parse_cluster_id(text: &str) -> Result<u64, String> {
@@ -139,18 +133,6 @@ impl InitArgs {
             users: users.into(),
             root_password: self.root_password(session)?.unwrap_or_default().to_owned(),
         })
-    }
-
-    fn peer_client(&self, session: &Session, url: &str) -> Result<Client, Failure> {
-        let mut tls = session.options.tls.clone().unwrap_or_default();
-        if let Some(cacert) = &self.peer_cacert {
-            tls = tls.ca_file(cacert);
-        }
-        if let Some((cert, key)) = self.peer_cert.as_ref().zip(self.peer_key.as_ref()) {
-            tls = tls.identity_files(cert, key);
-        }
-        let tls = url.starts_with("https:").then_some(tls);
-        Ok(Client::connect([url], Options { tls, login: None, ..session.options.clone() })?)
     }
 }
 
@@ -208,7 +190,7 @@ async fn initialize(session: &Session, args: &InitArgs) -> Result<Initialized, F
             Attempt::Done(Initialized { cluster_id, .. }) => {
                 return Err(Failure::error(format!(
                     "cluster {cluster_id:x} exists already, so nothing was restored or followed; empty all members \
-                     first, see docs/runbooks/cluster-lost.md; if it is the right one, add --cluster-id {cluster_id:x}"
+                     first, or see docs/runbooks/recover.md; if it is the right one, add --cluster-id {cluster_id:x}"
                 )));
             }
             Attempt::Obstacle(obstacle) => obstacle,
@@ -218,7 +200,7 @@ async fn initialize(session: &Session, args: &InitArgs) -> Result<Initialized, F
             }
             Attempt::ClusterMissing(wanted) => format!(
                 "cluster {wanted:x} not found: the members that answer are empty; start those that have its data, or \
-                 see docs/runbooks/cluster-lost.md"
+                 see docs/runbooks/recover.md"
             ),
             Attempt::OtherInitRuns(other) => {
                 is_wanted |= other == source;
@@ -310,7 +292,7 @@ async fn create(
 ) -> Result<Attempt, Failure> {
     let mut url = member.peer_urls.first().cloned().unwrap_or_default();
     for _ in 0..2 {
-        let client = args.peer_client(session, &url)?;
+        let client = args.peer_port.client(session, &url)?;
         match client.empty_member(&url).await {
             Ok(Some(member)) if member.is_creating => {
                 return Ok(Attempt::OtherInitRuns(member.creating.and_then(|other| other.source)));
@@ -319,14 +301,7 @@ async fn create(
                 return Err(Failure::error(format!("{} is too old for --enable-auth; upgrade it", member.name)));
             }
             Ok(_) => {}
-            Err(error) => {
-                let tls =
-                    if url.starts_with("https:") { ", with --peer-cacert, --peer-cert and --peer-key" } else { "" };
-                let reason = error.message();
-                return Ok(Attempt::Obstacle(format!(
-                    "peer port {url}: {reason}; run this on a member's machine{tls}"
-                )));
-            }
+            Err(error) => return Ok(Attempt::Obstacle(peer_port::unreachable(&url, &error))),
         }
         let answer = tokio::select! {
             biased;

@@ -9,5 +9,7 @@ pub(crate) mod init;
 pub(crate) mod kubernetes;
 pub(crate) mod member;
 pub(crate) mod move_leader;
+mod peer_port;
+pub(crate) mod recover;
 pub(crate) mod upgrade;
 pub(crate) mod wait;

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_admin::prelude::*;
 use holdfast_base::rt;
 use holdfast_proto::etcdserverpb::auth_client::AuthClient;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures::future::join;
-use holdfast_admin::prelude::*;
 use holdfast_base::env::CrashPolicy;
 use holdfast_base::rt;
 use holdfast_proto::v1::MigrationPhase;

@@ -2,6 +2,7 @@
 //! that follow an archive.
 
 mod damaged;
+pub mod recovery;
 pub mod regions;
 pub mod replaced;
 

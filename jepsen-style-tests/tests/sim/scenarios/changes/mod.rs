@@ -6,7 +6,6 @@ mod replacement;
 
 use std::time::Duration;
 
-use holdfast_admin::prelude::*;
 use holdfast_base::env::CrashPolicy;
 use holdfast_base::rt;
 use holdfast_jepsen::testbed::NodeIndex;

@@ -4,7 +4,6 @@ mod files;
 
 use std::time::Duration;
 
-use holdfast_admin::prelude::*;
 use holdfast_base::env::CrashPolicy;
 use holdfast_base::rt;
 use holdfast_jepsen::testbed::NodeIndex;

@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use holdfast_admin::prelude::*;
 use holdfast_base::env::CrashPolicy;
 use holdfast_base::rt::{self, nemesis};
 use holdfast_base::types::FeatureLevel;

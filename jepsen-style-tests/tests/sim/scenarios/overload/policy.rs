@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use holdfast_admin::prelude::*;
 use holdfast_base::env::CrashPolicy;
 use holdfast_base::rt::nemesis;
 use holdfast_jepsen::testbed::NodeIndex;

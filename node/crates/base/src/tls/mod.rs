@@ -38,6 +38,7 @@ use std::sync::Arc;
 
 pub use cipher_suites::{Suite, classify, suite_names};
 pub use error::TlsError;
+use holdfast_proto::v1::settings_response::Port;
 pub use peer_port::PeerPortAccess;
 pub use slots::{PeerTls, ServerTls, ServerTlsConfig};
 
@@ -135,6 +136,17 @@ impl NodeTls {
         let authorities = |port: &Option<ReloadingPort>| port.as_ref().map(|it| Arc::clone(&it.authorities));
         let [peer, client] = [&self.peer, &self.client].map(|port| authorities(port).unwrap_or_default());
         PeerPortAccess::new(urls, &settings.peer, peer, client)
+    }
+
+    /// Returns the certificates in use when it is called.
+    pub fn loaded(&self) -> impl Fn() -> Vec<Port> + Send + Sync + use<> {
+        let ports = self.client.iter().chain(&self.peer);
+        let ports: Vec<_> = ports.map(|it| (it.name, Arc::clone(&it.chain), Arc::clone(&it.authorities))).collect();
+        move || {
+            let der = |all: &peer_port::Certificates| all.lock().iter().map(|it| it.to_vec().into()).collect();
+            let ports = ports.iter().map(|(name, chain, cas)| ((*name).to_owned(), der(chain), der(cas)));
+            ports.map(|(name, chain, trusted_cas)| Port { name, chain, trusted_cas }).collect()
+        }
     }
 
     /// Reloads changed files and monitors expiry.

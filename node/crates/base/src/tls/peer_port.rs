@@ -8,8 +8,8 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::types::{AllowedCertNames, ClientCertPolicy, PortTlsSettings, has_tls, unix_socket_path};
 
-/// The CAs that a port trusts now. Cheap to clone; clones share them.
-pub(super) type Authorities = Arc<Mutex<Vec<CertificateDer<'static>>>>;
+/// Those that a port trusts or sends now. Cheap to clone; clones share them.
+pub(super) type Certificates = Arc<Mutex<Vec<CertificateDer<'static>>>>;
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
@@ -20,8 +20,8 @@ enum Admitted {
     AllWithoutTls,
     AllWithTls,
     AllOfAuthorities {
-        peer: Authorities,
-        client: Authorities,
+        peer: Certificates,
+        client: Certificates,
     },
     ListedNames,
     /// Unix sockets only.
@@ -29,7 +29,7 @@ enum Admitted {
 }
 
 impl PeerPortAccess {
-    pub(super) fn new(urls: &[String], settings: &PortTlsSettings, peer: Authorities, client: Authorities) -> Self {
+    pub(super) fn new(urls: &[String], settings: &PortTlsSettings, peer: Certificates, client: Certificates) -> Self {
         let tcp_urls = || urls.iter().filter(|url| unix_socket_path(url).is_none());
         Self(if tcp_urls().next().is_none() {
             Admitted::ByFileMode

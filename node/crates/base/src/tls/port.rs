@@ -43,6 +43,8 @@ pub struct PortTlsConfigs {
     pub dial: Option<Arc<ClientConfig>>,
     pub expiries: Vec<Expiry>,
     pub authorities: Vec<CertificateDer<'static>>,
+    /// Of the port's own certificate.
+    pub chain: Vec<CertificateDer<'static>>,
 }
 
 impl PortTlsBuilder {
@@ -87,8 +89,9 @@ impl PortTlsBuilder {
             PortUse::ServingAndDialling => Some(self.dial(roots.clone(), revoked.clone(), as_client)?),
         };
         let authorities = roots.as_ref().map(|roots| roots.certificates.clone()).unwrap_or_default();
+        let chain = own.as_ref().map(|own| own.cert.clone()).unwrap_or_default();
         let server = own.map(|own| self.server(own, roots, revoked)).transpose()?;
-        Ok(PortTlsConfigs { server, dial, expiries, authorities })
+        Ok(PortTlsConfigs { server, dial, expiries, authorities, chain })
     }
 
     fn server(

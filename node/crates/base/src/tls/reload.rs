@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::certificate::{Expiry, utc};
 use super::files::{Files, Fingerprint};
-use super::peer_port::Authorities;
+use super::peer_port::Certificates;
 use super::port::PortTlsBuilder;
 use super::{TlsError, now_unix_s, read};
 use crate::env::Disk;
@@ -26,11 +26,12 @@ const WARN_DAYS: [i64; 3] = [30, 7, 1];
 
 #[derive(Debug)]
 pub struct ReloadingPort {
-    name: &'static str,
+    pub name: &'static str,
     builder: Arc<PortTlsBuilder>,
     pub server: Option<ServerTls>,
     pub dial: PeerTls,
-    pub authorities: Authorities,
+    pub authorities: Certificates,
+    pub chain: Certificates,
     expiries: Vec<Expiry>,
     debounce: ChangeDebounce,
 }
@@ -46,6 +47,7 @@ impl ReloadingPort {
             server: built.server.map(ServerTls::new),
             dial: built.dial.map(PeerTls::new).unwrap_or_default(),
             authorities: Arc::new(built.authorities.into()),
+            chain: Arc::new(built.chain.into()),
             expiries: built.expiries,
             debounce: ChangeDebounce { applied: files.fingerprint(), seen: None },
         })
@@ -65,6 +67,7 @@ impl ReloadingPort {
                 }
                 self.expiries = built.expiries;
                 *self.authorities.lock() = built.authorities;
+                *self.chain.lock() = built.chain;
                 metrics.reloads(self.name).inc();
                 tracing::info!(event = "configuration", port = self.name, "certificates reloaded");
             }

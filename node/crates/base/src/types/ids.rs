@@ -36,6 +36,18 @@ pub struct LogId {
     pub index: u64,
 }
 
+impl From<holdfast_proto::peer::LogId> for LogId {
+    fn from(wire: holdfast_proto::peer::LogId) -> Self {
+        Self { term: wire.term, index: wire.index }
+    }
+}
+
+impl From<LogId> for holdfast_proto::peer::LogId {
+    fn from(LogId { term, index }: LogId) -> Self {
+        Self { term, index }
+    }
+}
+
 /// A persistent Raft vote: term, candidate, and whether a quorum elected it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Vote {

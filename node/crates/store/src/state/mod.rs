@@ -49,9 +49,11 @@ pub use idempotency::{
 };
 pub use key_counts::{CountScope, KeyCounts};
 pub use machine::StateMachine;
-pub use meta::{applied, check_rows, leader_unix_ms, membership, parent_timeline, replaced_history_ids};
+pub use meta::{applied, check_rows, leader_unix_ms, membership, parent_timeline, recovery, replaced_history_ids};
 pub use metadata_hash::hash_metadata;
-pub use new_cluster::{NewPrimary, all_users, begin_cluster, begin_secondary, origin, set_parent_timeline};
+pub use new_cluster::{
+    NewPrimary, all_users, begin_cluster, begin_secondary, origin, replacement, set_parent_timeline, set_recovery,
+};
 pub use replication::{follower_of, hash_replicated, load as replication, migration_login};
 pub use revision_jump::{ClockBehind, RevisionJump};
 pub use times::{first_second, revision_at};

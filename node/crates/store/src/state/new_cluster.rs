@@ -1,9 +1,9 @@
 //! Turns the state of one cluster into the first state of another.
 
-use holdfast_base::types::{FeatureLevel, LeaseId, LogId, Revision};
+use holdfast_base::types::{ClusterId, FeatureLevel, LeaseId, LogId, Revision};
 use holdfast_proto::log::Replication;
 use holdfast_proto::log::migration_change::Users;
-use holdfast_proto::peer::{BackupOrigin, Membership};
+use holdfast_proto::peer::{BackupOrigin, ClusterReplacement, Membership, RecoveryRecord};
 
 use super::{alarm, meta, replication, revision_jump, times};
 use crate::auth::{self, AuthState};
@@ -43,6 +43,19 @@ pub fn origin(view: &dyn View) -> Result<BackupOrigin, EngineError> {
     })
 }
 
+/// What the cluster with this state announces to the members of those that it has replaced, if there are any.
+pub fn replacement(view: &dyn View, id: ClusterId, name: &str) -> Result<Option<ClusterReplacement>, EngineError> {
+    let (replaced_history_ids, recovery) = (meta::replaced_history_ids(view)?, meta::recovery(view)?);
+    let RecoveryRecord { unix_ms: recovered_unix_ms, replaced_cluster_id, .. } = recovery.unwrap_or_default();
+    Ok((!replaced_history_ids.is_empty()).then(|| ClusterReplacement {
+        cluster_id: id.0,
+        cluster_name: name.to_owned(),
+        replaced_history_ids,
+        recovered_unix_ms,
+        replaced_cluster_id,
+    }))
+}
+
 /// All users and roles, and whether authentication is on.
 pub fn all_users(view: &dyn View) -> Result<Users, EngineError> {
     let AuthState { is_enabled, revision, .. } = AuthState::load(view)?;
@@ -65,6 +78,7 @@ pub fn begin_cluster(engine: &dyn Engine, primary: &NewPrimary) -> Result<(), En
             super::auth::replace(overlay, &mut state, users)?;
         }
         meta::store_replaced_history_ids(overlay, &primary.replaced_history_ids);
+        meta::store_recovery(overlay, None);
         meta::store_applied(overlay, log_id);
         meta::store_membership(overlay, log_id, membership);
         meta::store_leader_unix_ms(overlay, 0);
@@ -88,8 +102,18 @@ pub fn begin_secondary(
     change(engine, |overlay| {
         meta::store_applied(overlay, log_id);
         meta::store_membership(overlay, log_id, membership);
+        meta::store_recovery(overlay, None);
         replication::store(overlay, replication);
         alarm::clear(overlay)
+    })
+}
+
+/// Records in a first state that it is that of a recovery, and all histories whose members are to join it.
+pub fn set_recovery(engine: &dyn Engine, record: &RecoveryRecord, replaced: &[u64]) -> Result<(), EngineError> {
+    change(engine, |overlay| {
+        meta::store_replaced_history_ids(overlay, replaced);
+        meta::store_recovery(overlay, Some(record));
+        Ok(())
     })
 }
 

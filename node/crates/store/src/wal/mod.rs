@@ -118,6 +118,9 @@ pub use recovery::{SalvagedEntries, salvage_entries};
 /// Locked while the log is open.
 pub const LOCK_NAME: &str = "LOCK";
 
+/// The directory for the logs from before recoveries.
+pub const SET_ASIDE_NAME: &str = "set-aside";
+
 /// Whether a name in the log's directory belongs to the log. The lock does not.
 pub fn is_log_file(name: &str) -> bool {
     let name = name.strip_suffix(segment::NEW_SUFFIX).unwrap_or(name);

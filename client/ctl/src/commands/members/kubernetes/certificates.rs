@@ -24,7 +24,8 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3600);
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct CertificateSpec {
     pub(super) secret: String,
-    pub(super) ca_secret: String,
+    /// All are trusted. The first one issues.
+    pub(super) ca_secrets: Vec<String>,
     common_name: String,
     hosts: Vec<String>,
     usages: Vec<Usage>,
@@ -73,13 +74,21 @@ fn common_name_of(certificate: &str) -> Option<String> {
     certificate.subject().iter_common_name().next()?.as_str().ok().map(str::to_owned)
 }
 
-impl CertificateSpec {
-    pub(super) fn new_ca(&self, now: Duration) -> Result<PemPair, rcgen::Error> {
-        let key = KeyPair::generate()?;
-        Ok(PemPair { certificate: ca_params(&self.ca_secret, now)?.self_signed(&key)?.pem(), key: key.serialize_pem() })
-    }
+pub(super) fn new_ca(name: &str, now: Duration) -> Result<PemPair, rcgen::Error> {
+    let key = KeyPair::generate()?;
+    Ok(PemPair { certificate: ca_params(name, now)?.self_signed(&key)?.pem(), key: key.serialize_pem() })
+}
 
-    /// `ca` must be from [`Self::new_ca`]. It may be a copy from another release, whose Secret has another name.
+/// Whether members with the old bundle and members with the new one accept each other. Each begins with its issuer.
+pub(super) fn is_safe_step(old: &str, new: &str) -> bool {
+    let trusts_issuer_of = |bundle: &str, other: &str| {
+        other.split_inclusive("-----END CERTIFICATE-----").next().is_none_or(|issuer| bundle.contains(issuer))
+    };
+    old.is_empty() || (trusts_issuer_of(old, new) && trusts_issuer_of(new, old))
+}
+
+impl CertificateSpec {
+    /// `ca` must be from [`new_ca`]. It may be a copy from another release, whose Secret has another name.
     pub(super) fn issue(&self, ca: &PemPair, now: Duration) -> Result<PemPair, rcgen::Error> {
         let ca_name = common_name_of(&ca.certificate).ok_or(rcgen::Error::CouldNotParseCertificate)?;
         let issuer = Issuer::new(ca_params(&ca_name, now)?, KeyPair::from_pem(&ca.key)?);
@@ -119,7 +128,7 @@ mod tests {
     fn spec(hosts: &[&str]) -> CertificateSpec {
         CertificateSpec {
             secret: "tls".into(),
-            ca_secret: "ca".into(),
+            ca_secrets: Vec::new(),
             common_name: "member".into(),
             hosts: hosts.iter().map(|&host| host.into()).collect(),
             usages: vec![Usage::Server],
@@ -127,8 +136,18 @@ mod tests {
     }
 
     #[test]
+    fn ca_changes_in_three_steps() {
+        let [old, new] = ["old", "new"].map(|name| new_ca(name, YEAR).unwrap().certificate);
+        let steps = [old.clone(), format!("{old}{new}"), format!("{new}{old}"), new];
+        for (from, to) in (0..4_usize).flat_map(|from| (0..4).map(move |to| (from, to))) {
+            assert_eq!(is_safe_step(&steps[from], &steps[to]), from.abs_diff(to) <= 1, "{from} to {to}");
+        }
+    }
+
+    #[test]
     fn copied_ca_issues_under_its_own_name() {
-        let (ca, copy) = (spec(&[]).new_ca(YEAR).unwrap(), CertificateSpec { ca_secret: "copy".into(), ..spec(&[]) });
+        let (ca, copy) =
+            (new_ca("ca", YEAR).unwrap(), CertificateSpec { ca_secrets: vec!["copy".into()], ..spec(&[]) });
         let (_, issued) = parse_x509_pem(copy.issue(&ca, YEAR).unwrap().certificate.as_bytes()).unwrap();
         assert_eq!(issued.parse_x509().unwrap().issuer().to_string(), "CN=ca");
     }
@@ -136,7 +155,7 @@ mod tests {
     #[test]
     fn certificate_is_renewed_after_a_year_or_for_a_new_host() {
         let (first, now) = (spec(&["a.svc", "10.0.0.1"]), YEAR * 57);
-        let issued = first.issue(&first.new_ca(now).unwrap(), now).unwrap().certificate;
+        let issued = first.issue(&new_ca("ca", now).unwrap(), now).unwrap().certificate;
         assert!(first.is_met_by(&issued, now + YEAR / 2));
         assert!(!first.is_met_by(&issued, now + YEAR));
         assert!(!spec(&["a.svc", "b.svc"]).is_met_by(&issued, now));

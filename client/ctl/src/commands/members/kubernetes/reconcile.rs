@@ -198,7 +198,7 @@ impl Reconciler<'_> {
                 self.api.patch(&format!("{}/scale", self.set_path()), &scale).await?;
                 format!("StatefulSet scaled to {replicas} pods")
             }
-            Step::Initialize => return self.initialize().await,
+            Step::Initialize => return self.initialize(observed).await,
             Step::Add(ordinal) => {
                 client.member_add([desired.peer_url(ordinal)], JoinAs::Voter).await?;
                 format!("Member {} added", desired.pod_name(ordinal))
@@ -245,13 +245,20 @@ impl Reconciler<'_> {
         self.api.patch(&path, &json!({ "metadata": { "labels": { SERVING_LABEL: value } } })).await
     }
 
-    async fn initialize(&mut self) -> Result<Progress, Failure> {
+    async fn initialize(&mut self, observed: &Observed) -> Result<Progress, Failure> {
         let name = self.record_name();
         let path = self.api.path("configmaps", &name);
         let record = self.api.get(&path).await?.unwrap_or_default();
         let recorded = record["data"][CLUSTER_ID_KEY].as_str().map(parse_cluster_id).transpose();
         let recorded = recorded.map_err(|wrong| Failure::error(format!("ConfigMap {name} is invalid: {wrong}")))?;
-        let cluster_id = recorded.filter(|id| Some(*id) != self.args.replaces);
+        let mut cluster_id = recorded.filter(|id| Some(*id) != self.args.replaces);
+        // An operator has confirmed a recovery, so its cluster takes the place of the recorded one.
+        let found = observed.topology.as_ref().ok().and_then(|topology| Some(topology.header?.cluster_id));
+        if cluster_id.zip(found).is_some_and(|(recorded, found)| recorded != found)
+            && found == Some(self.session.client.list_set_aside().await?.recovered_cluster_id)
+        {
+            cluster_id = found;
+        }
         let cluster = match try_initialize(self.session, &InitArgs { cluster_id, ..self.args.init.clone() }).await {
             Ok(Attempt::Done(cluster)) => cluster,
             Ok(Attempt::OtherInitRuns(_)) => {
@@ -263,7 +270,8 @@ impl Reconciler<'_> {
             Ok(Attempt::ClusterMissing(id)) => {
                 return Ok(Progress::Waiting(format!(
                     "cluster {id:x} not found: the members that answer are empty. If its volumes are lost for good, \
-                     set init.replaces={id:x}; see docs/start/helm.md#a-lost-quorum"
+                     run `holdfastctl recover` in a pod, or set init.replaces={id:x}; see \
+                     docs/start/helm.md#a-lost-quorum"
                 )));
             }
             Err(failure) => {

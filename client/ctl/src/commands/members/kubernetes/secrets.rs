@@ -11,7 +11,7 @@ use rand::distr::{Alphanumeric, SampleString as _};
 use serde_json::{Value, json};
 
 use super::api::{Api, text};
-use super::certificates::{CertificateSpec, PemPair};
+use super::certificates::{CertificateSpec, PemPair, is_safe_step, new_ca};
 use super::kept_metadata;
 use crate::failure::Failure;
 use crate::output::line;
@@ -22,7 +22,7 @@ const PASSWORD_CHARS: usize = 32;
 pub(crate) struct SecretsArgs {
     /// Name of the StatefulSet, for the label holdfast/cluster
     name: String,
-    /// A certificate: an object with secret, caSecret, commonName, hosts and usages. May be repeated
+    /// A certificate: an object with secret, caSecrets, commonName, hosts and usages. May be repeated
     #[arg(long, value_name = "JSON", value_parser = |json: &str| serde_json::from_str::<CertificateSpec>(json))]
     certificate: Vec<CertificateSpec>,
     /// A Secret that gets a random password
@@ -33,12 +33,24 @@ pub(crate) struct SecretsArgs {
 pub(super) async fn ensure(api: &Api, args: &SecretsArgs) -> Result<(), Failure> {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     for spec in &args.certificate {
-        let ca = ensure_ca(api, args, spec, now).await?;
+        let mut cas = Vec::new();
+        for name in &spec.ca_secrets {
+            cas.push(ensure_ca(api, args, name, now).await?);
+        }
+        let ca = cas.first().ok_or_else(|| Failure::error(format!("no CA for Secret {}", spec.secret)))?;
+        let bundle: String = cas.iter().map(|ca| ca.certificate.as_str()).collect();
         let old = api.get(&api.path("secrets", &spec.secret)).await?.unwrap_or_default();
-        if field(&old, "ca.crt") != ca.certificate || !spec.is_met_by(&field(&old, "tls.crt"), now) {
-            let new = spec.issue(&ca, now).map_err(|error| issue_failed(&spec.secret, &error))?;
+        if !is_safe_step(&field(&old, "ca.crt"), &bundle) {
+            return Err(Failure::error(format!(
+                "the CA of Secret {} would change at once, and connections would fail; see \
+                 docs/start/helm.md#changing-a-ca, or delete that Secret",
+                spec.secret
+            )));
+        }
+        if field(&old, "ca.crt") != bundle || !spec.is_met_by(&field(&old, "tls.crt"), now) {
+            let new = spec.issue(ca, now).map_err(|error| issue_failed(&spec.secret, &error))?;
             let data = json!({
-                "ca.crt": encode(&ca.certificate),
+                "ca.crt": encode(&bundle),
                 "tls.crt": encode(&new.certificate),
                 "tls.key": encode(&new.key),
             });
@@ -54,13 +66,13 @@ pub(super) async fn ensure(api: &Api, args: &SecretsArgs) -> Result<(), Failure>
     line("All Secrets are up to date")
 }
 
-async fn ensure_ca(api: &Api, args: &SecretsArgs, spec: &CertificateSpec, now: Duration) -> Result<PemPair, Failure> {
-    if let Some(secret) = api.get(&api.path("secrets", &spec.ca_secret)).await? {
+async fn ensure_ca(api: &Api, args: &SecretsArgs, name: &str, now: Duration) -> Result<PemPair, Failure> {
+    if let Some(secret) = api.get(&api.path("secrets", name)).await? {
         return Ok(PemPair { certificate: field(&secret, "tls.crt"), key: field(&secret, "tls.key") });
     }
-    let ca = spec.new_ca(now).map_err(|error| issue_failed(&spec.ca_secret, &error))?;
+    let ca = new_ca(name, now).map_err(|error| issue_failed(name, &error))?;
     let data = json!({ "tls.crt": encode(&ca.certificate), "tls.key": encode(&ca.key) });
-    store(api, args, &spec.ca_secret, json!({ "type": "kubernetes.io/tls", "immutable": true, "data": data })).await?;
+    store(api, args, name, json!({ "type": "kubernetes.io/tls", "immutable": true, "data": data })).await?;
     Ok(ca)
 }
 

@@ -10,6 +10,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use futures::future::join_all;
 use holdfast_admin::prelude::*;
 use holdfast_client::proto::v1::topology_member::Role;
 use holdfast_client::proto::v1::{FinishUpgradeResponse, MemberRole, TopologyMember, TopologyResponse};
@@ -60,6 +61,9 @@ pub(crate) struct RunArgs {
     /// For the command, and until the member is healthy again
     #[arg(long, default_value = "5m", value_parser = positive_duration)]
     member_timeout: Duration,
+    /// Go on although a member finds its files invalid, as with a setting that only the new version has
+    #[arg(long)]
+    without_config_check: bool,
     /// At the end, also run `upgrade finish`; then no member can return to the old version
     #[arg(long)]
     finish: bool,
@@ -91,8 +95,18 @@ async fn finish(session: &Session, client: &Client) -> Result<(), Failure> {
     session.printer.show(&finished)
 }
 
+/// The member checks its files as `holdfast config check` does. One that does not answer, or cannot check, passes.
+async fn check_files(session: &Session, member: &TopologyMember) -> Result<(), String> {
+    let Some(url) = member.client_urls.first() else { return Ok(()) };
+    let client = Client::connect([url], session.options.clone()).map_err(|error| error.to_string())?;
+    match client.member_settings(url).await.unwrap_or_default().restart_error.as_str() {
+        "" => Ok(()),
+        error => Err(format!("{} would not start again: {error}", member.name)),
+    }
+}
+
 /// Prints the order, and fails if the cluster cannot take a restart. Also returns a client of all members.
-async fn plan(session: &Session, member_timeout: Duration) -> Result<(TopologyResponse, Client), Failure> {
+async fn plan(session: &Session, args: Option<&RunArgs>) -> Result<(TopologyResponse, Client), Failure> {
     if session.globals.write_out != Format::Simple {
         return Err(Failure::feature("only -w simple is supported; `topology -w json` has the members"));
     }
@@ -115,8 +129,12 @@ async fn plan(session: &Session, member_timeout: Duration) -> Result<(TopologyRe
         // `run` reports why this fails, if it does.
         reasons.extend(Maintenance::rival(&session.client).await.unwrap_or_default());
     }
-    reasons.extend(standby_risk(&topology, "--member-timeout", member_timeout));
+    reasons.extend(standby_risk(&topology, "--member-timeout", args.map_or(Duration::ZERO, |it| it.member_timeout)));
     reasons.extend(topology.members.iter().find_map(|member| shell::check_member(member).err()));
+    if args.is_none_or(|args| !args.without_config_check) {
+        let checks = join_all(topology.members.iter().map(|member| check_files(session, member))).await;
+        reasons.extend(checks.into_iter().filter_map(Result::err));
+    }
     if !reasons.is_empty() {
         line(&format!("NOT READY: {}", reasons.join("; ")))?;
         return Err(Failure::unavailable());
@@ -219,6 +237,9 @@ impl Rollout<'_> {
 
     /// Adds the member to `changed` before its command runs.
     async fn upgrade(&self, member: &TopologyMember, changed: &mut Vec<TopologyMember>) -> Result<(), String> {
+        if !self.args.without_config_check {
+            check_files(self.session, member).await?;
+        }
         let before = self.measure(member).await?;
         self.args.health_check.check_served(&before.canary)?;
         self.canary.end_phase();
@@ -290,11 +311,11 @@ impl Rollout<'_> {
 
 pub(crate) async fn upgrade(session: &Session, command: UpgradeCommand) -> Result<(), Failure> {
     let args = match command {
-        UpgradeCommand::Plan => return plan(session, Duration::ZERO).await.map(drop),
+        UpgradeCommand::Plan => return plan(session, None).await.map(drop),
         UpgradeCommand::Finish => return finish(session, &session.client).await,
         UpgradeCommand::Run(args) => args,
     };
-    let (topology, client) = plan(session, args.member_timeout).await?;
+    let (topology, client) = plan(session, Some(&args)).await?;
     let maintenance = Maintenance::begin(&client, &topology, "upgrade").await?;
     let canary = maintenance.canary(client.clone());
     let has_abandoned_command = Cell::new(false);

@@ -284,6 +284,10 @@ impl Simple for DrillReport {
                 "{name:<16} revision {revision}, recovery time {took:.1} s, {size}, {keys} keys, {result} the cluster"
             ));
         }
+        if self.whole_recovery_ms != 0 {
+            let took = seconds(self.whole_recovery_ms);
+            lines.push(format!("Whole recovery:  about {took:.0} s for `recover` after the loss of all members"));
+        }
         lines.extend(self.problems.iter().map(|problem| format!("Problem: {problem}")));
         text(lines)
     }
@@ -297,6 +301,7 @@ impl ToJson for DrillReport {
             .always("member", &self.member_name)
             .unless_zero("as_of_unix_ms", self.as_of_unix_ms)
             .always("recovery_point_ms", self.recovery_point_ms)
+            .unless_zero("whole_recovery_ms", self.whole_recovery_ms)
             .always("gaps", self.gaps)
             .always("restores", list(&self.restores))
             .always("problems", texts(&self.problems))

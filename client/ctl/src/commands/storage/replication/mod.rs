@@ -4,7 +4,6 @@
 //! can follow. Of `lost-writes`: 10 if the list may be incomplete.
 
 mod force;
-mod lost_writes;
 mod output;
 
 use std::time::Duration;
@@ -79,7 +78,9 @@ pub(crate) async fn replication(session: &Session, command: ReplicationCommand) 
         ReplicationCommand::Promote(args) if args.forced.force => force::promote(session, &args.forced).await,
         ReplicationCommand::Promote(args) if args.back_from.is_empty() => promote(session).await,
         ReplicationCommand::Promote(args) => go_back(session, &args.back_from).await,
-        ReplicationCommand::LostWrites => lost_writes::list(session).await,
+        ReplicationCommand::LostWrites => {
+            crate::output::lost_writes::list(session, async |print| session.client.lost_writes(print).await).await
+        }
         ReplicationCommand::Forget { secondary } => {
             let status = session.client.forget_secondary(&secondary).await?;
             let lines = vec![format!("Secondary {secondary} is forgotten. If it still runs, it will be listed again.")];

@@ -6,7 +6,7 @@ mod required_rows;
 
 use bytes::{BufMut, BytesMut};
 use holdfast_base::types::{LogId, Revision};
-use holdfast_proto::peer::Membership;
+use holdfast_proto::peer::{Membership, RecoveryRecord};
 use prost::Message;
 
 pub use self::required_rows::check_rows;
@@ -18,6 +18,7 @@ pub(super) const MEMBERSHIP: &[u8] = b"membership";
 pub(super) const LEADER_TIME: &[u8] = b"stamped";
 const PARENT: &[u8] = b"parent";
 const REPLACED: &[u8] = b"replaced";
+const RECOVERY: &[u8] = b"recovery";
 
 pub fn applied(view: &dyn View) -> Result<Option<LogId>, EngineError> {
     let Some(row) = view.get(Column::Meta, APPLIED)? else { return Ok(None) };
@@ -63,6 +64,19 @@ pub(super) fn store_replaced_history_ids(overlay: &mut Overlay<'_>, ids: &[u64])
     match ids {
         [] => overlay.delete(Column::Meta, REPLACED),
         _ => overlay.put(Column::Meta, REPLACED, ids.iter().flat_map(|id| id.to_le_bytes()).collect::<Vec<_>>()),
+    }
+}
+
+/// `None` unless this cluster has begun with a recovery.
+pub fn recovery(view: &dyn View) -> Result<Option<RecoveryRecord>, EngineError> {
+    let row = view.get(Column::Meta, RECOVERY)?;
+    row.map(|row| RecoveryRecord::decode(row).map_err(|_| corrupt_row(RECOVERY))).transpose()
+}
+
+pub(super) fn store_recovery(overlay: &mut Overlay<'_>, record: Option<&RecoveryRecord>) {
+    match record {
+        Some(record) => overlay.put(Column::Meta, RECOVERY, record.encode_to_vec()),
+        None => overlay.delete(Column::Meta, RECOVERY),
     }
 }
 

@@ -152,7 +152,8 @@ impl WalOpener<'_> {
             } else if name.ends_with(NEW_SUFFIX) {
                 self.obsolete_files.push(self.dir.join(name));
             } else if !META_NAMES.contains(&name.as_str())
-                && ![LOCK_NAME, LOST_AND_FOUND, COMMITTED_NAME, SPARE_NAME].contains(&name.as_str())
+                && ![LOCK_NAME, LOST_AND_FOUND, COMMITTED_NAME, SPARE_NAME, crate::wal::SET_ASIDE_NAME]
+                    .contains(&name.as_str())
             {
                 tracing::warn!(dir = %self.dir.display(), name, "unknown file ignored");
             }

@@ -73,7 +73,8 @@ impl Simple for LoadTotals<'_> {
         let (created, equal) = (counted(created, "key"), self.plan.equal.len());
         let mut text = vec![match self.outcome {
             Outcome::Written { revision } => format!(
-                "{created} created, {overwritten} overwritten, {deleted} deleted, {equal} equal, at revision {revision}."
+                "{created} created, {overwritten} overwritten, {deleted} deleted, {equal} equal, \
+                 at revision {revision}."
             ),
             _ => format!("{created} to create, {overwritten} to overwrite, {deleted} to delete, {equal} equal."),
         }];

@@ -1,3 +1,5 @@
+//! What each format of a configuration gives as keys.
+
 use super::FileFormat::{Env, Json, Yaml};
 use super::*;
 

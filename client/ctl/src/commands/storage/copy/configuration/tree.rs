@@ -38,10 +38,10 @@ fn json_node(raw: &RawValue, depth: usize) -> serde_json::Result<Node> {
             Node::List(items.into_iter().map(|raw| json_node(raw, depth + 1)).collect::<Result<_, _>>()?)
         }
         b'n' => Node::Empty,
-        _ => match serde_json::from_str(text)? {
-            Value::String(written) => Node::Scalar { typed: written.as_str().into(), written },
-            typed => Node::Scalar { written: text.to_owned(), typed },
-        },
+        b'"' => serde_json::from_str(text)
+            .map(|written: String| Node::Scalar { typed: written.as_str().into(), written })?,
+        // Only the spelling of a number counts, so it need not fit a type.
+        _ => Node::Scalar { written: text.to_owned(), typed: Value::Null },
     })
 }
 

@@ -5,7 +5,6 @@ pub mod source;
 
 use std::time::Duration;
 
-use holdfast_admin::prelude::*;
 use holdfast_client::Client;
 use holdfast_jepsen::testbed::sim::migration::{Migration, SOURCE, TARGET};
 use holdfast_jepsen::testbed::sim::{ClusterOptions, Region, Regions, Trace, eventually};

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use futures::StreamExt as _;
-use holdfast_admin::prelude::*;
 use holdfast_base::metrics::ConnectionMetrics;
 use holdfast_client::{Client, Delete, Put, Update};
 use holdfast_jepsen::testbed::sim::migration::{SOURCE, TARGET};

@@ -7,27 +7,26 @@ use holdfast_base::env::{self, Disk};
 use holdfast_base::rt;
 use holdfast_store::auth::{Jwt, TokenProvider, TokenSettings};
 
-use super::StartError;
-use crate::node::io::Io;
+use crate::node::StartError;
 
 /// Maximum size of a key file, in bytes.
 const KEY_BYTES_MAX: u64 = 64 * 1024;
 
-pub async fn read(settings: &TokenSettings, io: &Io) -> Result<TokenProvider, StartError> {
+pub async fn read(settings: &TokenSettings, disk: &Arc<dyn Disk>) -> Result<TokenProvider, StartError> {
     match settings {
         TokenSettings::Simple { ttl } => Ok(TokenProvider::Simple { ttl: *ttl }),
         TokenSettings::Jwt { method, public_key, private_key, ttl } => {
-            let public = read_key(io, public_key.clone()).await?;
-            let private = read_key(io, private_key.clone()).await?;
+            let public = read_key(disk, public_key.clone()).await?;
+            let private = read_key(disk, private_key.clone()).await?;
             let jwt = Jwt::new(method, public.as_deref(), private.as_deref(), *ttl).map_err(StartError::TokenKeys)?;
             Ok(TokenProvider::Jwt(Arc::new(jwt)))
         }
     }
 }
 
-async fn read_key(io: &Io, path: Option<PathBuf>) -> Result<Option<Vec<u8>>, StartError> {
+async fn read_key(disk: &Arc<dyn Disk>, path: Option<PathBuf>) -> Result<Option<Vec<u8>>, StartError> {
     let Some(path) = path else { return Ok(None) };
-    let (disk, shown) = (Arc::clone(&io.disk), path.clone());
+    let (disk, shown) = (Arc::clone(disk), path.clone());
     let read = rt::spawn_blocking(move || read_file(disk.as_ref(), &path)).await.and_then(|read| read);
     read.map(Some).map_err(|source| StartError::TokenKeyFile { path: shown, source })
 }

@@ -1,24 +1,24 @@
 //! `holdfast serve`: runs one member until it is stopped.
 
+pub mod check;
+
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::ArgMatches;
-use holdfast_base::env::{RealDisk, exit_now, ignore_hangup, read_file};
+use holdfast_base::env::{exit_now, ignore_hangup};
 use holdfast_base::rt;
-use holdfast_node::config::{CompatMode, Config, ConfigError, Sources, config_file_of, resolve};
+use holdfast_node::config::{CompatMode, Config, ConfigError, config_file_of, configure};
 use holdfast_node::journal::Journal;
+use holdfast_node::node::Node;
 use holdfast_node::node::io::{EXIT_HALTED, Io};
-use holdfast_node::node::{Node, has_data};
 
 use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, allocator, flags_of, logging, notify, print, signals, traces};
 
 /// Stops the member when its standard input ends: `dev` holds the other end of the pipe and so leaves no members
 /// behind.
 pub const STOP_WITH_PARENT: &str = "stop-with-parent";
-/// Maximum size of a configuration file, in bytes.
-const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum StopTrigger {
@@ -27,12 +27,16 @@ pub enum StopTrigger {
     Parent,
 }
 
-pub fn run(matches: &ArgMatches) -> u8 {
-    ignore_hangup();
+/// From the arguments of `serve`, the environment and the file.
+pub fn config_of(matches: &ArgMatches) -> Result<Config, ConfigError> {
     let environment = environment();
     let path = matches.get_one::<String>("config-file").map(PathBuf::from).or_else(|| config_file_of(&environment));
-    let flags = flags_of(matches, CompatMode::Holdfast.settings());
-    let config = match configure(CompatMode::Holdfast, &flags, &environment, path.as_deref()) {
+    configure(CompatMode::Holdfast, &flags_of(matches, CompatMode::Holdfast.settings()), &environment, path.as_deref())
+}
+
+pub fn run(matches: &ArgMatches) -> u8 {
+    ignore_hangup();
+    let config = match config_of(matches) {
         Ok(config) => config,
         Err(error) => {
             print::error(&format!("holdfast: {error}"));
@@ -86,31 +90,6 @@ pub fn environment() -> BTreeMap<String, String> {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect()
-}
-
-/// Reads the file, if there is one, and resolves the configuration.
-pub fn configure<N: AsRef<str>>(
-    compat_mode: CompatMode,
-    flags: &[(N, String)],
-    environment: &BTreeMap<String, String>,
-    path: Option<&Path>,
-) -> Result<Config, ConfigError> {
-    let file = match path {
-        Some(path) => Some((path, read(path)?)),
-        None => None,
-    };
-    let file = file.as_ref().map(|(path, contents)| (*path, contents.as_str()));
-    resolve(&Sources::gather(compat_mode, flags, environment, file)?, |data_dir| has_data(&RealDisk, data_dir))
-}
-
-fn read(path: &Path) -> Result<String, ConfigError> {
-    let unreadable = |detail: String| ConfigError::File { path: path.to_owned(), detail };
-    let bytes = read_file(&RealDisk, path, FILE_BYTES_MAX + 1)
-        .map_err(|error| unreadable(format!("configuration file unreadable: {error}")))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(unreadable(format!("configuration file too large: more than {FILE_BYTES_MAX} bytes")));
-    }
-    holdfast_proto::text::decode(&bytes).map_err(unreadable)
 }
 
 async fn serve(config: Config, journal: Journal, stop_trigger: StopTrigger) -> u8 {

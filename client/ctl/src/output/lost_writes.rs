@@ -1,9 +1,9 @@
-//! `replication lost-writes`. The list may be long, so only the format `table` keeps it in memory. In JSON, each write
-//! is a line, and the summary is the last one.
+//! A list of lost writes. It may be long, so only the format `table` keeps it in memory. In JSON, each write is a line,
+//! and the summary is the last one.
 
 use holdfast_admin::LostWritesEvent;
-use holdfast_admin::prelude::*;
 use holdfast_backup::ProgressLine;
+use holdfast_client::Error;
 use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::lost_write::Kind;
 use holdfast_client::proto::v1::{LostWrite, LostWritesSummary};
@@ -14,10 +14,14 @@ use crate::session::Session;
 
 const COLUMNS: [&str; 7] = ["REVISION", "TIME", "USER", "CHANGE", "KEY", "VALUE", "DETAIL"];
 
-pub(super) async fn list(session: &Session) -> Result<(), Failure> {
+/// `call` passes each event to its argument.
+pub(crate) async fn list(
+    session: &Session,
+    call: impl AsyncFnOnce(&mut dyn FnMut(LostWritesEvent)) -> Result<LostWritesSummary, Error>,
+) -> Result<(), Failure> {
     let (format, bytes) = (session.globals.write_out, session.globals.byte_style());
     let (mut progress_line, mut rows, mut count, mut printed) = (ProgressLine::new(), Vec::new(), 0_u64, Ok(()));
-    let listing = session.client.lost_writes(|event| match event {
+    let mut print = |event| match event {
         LostWritesEvent::Progress(progress) => progress_line.show(&progress),
         LostWritesEvent::Write(write) => {
             progress_line.clear();
@@ -30,8 +34,8 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
                 printed = heading.and_then(|()| session.printer.show(&write));
             }
         }
-    });
-    let summary = listing.await;
+    };
+    let summary = call(&mut print).await;
     drop(progress_line);
     printed?;
     let summary = summary.inspect_err(|_| {
