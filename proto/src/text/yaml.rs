@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use serde::de::{Deserialize as _, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 use serde_saphyr::{DuplicateKeyPolicy, NonFiniteFloatPolicy, UserMessageFormatter};
 
@@ -34,12 +34,63 @@ pub fn parse(text: &str, dialect: Dialect) -> Result<Node, String> {
     };
     let describe = |error: serde_saphyr::Error| error.render_with_formatter(&UserMessageFormatter);
     // The library gives a scalar either with its type or as written, so the text is read twice.
-    let typed: Value = serde_saphyr::from_str_with_options(text, options()).map_err(describe)?;
+    let FirstPass(typed) = serde_saphyr::from_str_with_options(text, options()).map_err(describe)?;
     if typed.is_null() {
         return Ok(Node::Empty);
     }
     serde_saphyr::with_deserializer_from_str_with_options(text, options(), |yaml| SecondPass(&typed).deserialize(yaml))
         .map_err(describe)
+}
+
+/// The types of a document. An integer of over 64 bits, such as a long ID, is a string here; `Value` would reject it.
+struct FirstPass(Value);
+
+impl<'de> Deserialize<'de> for FirstPass {
+    fn deserialize<D: Deserializer<'de>>(yaml: D) -> Result<Self, D::Error> {
+        yaml.deserialize_any(Types).map(Self)
+    }
+}
+
+struct Types;
+
+macro_rules! visit_scalars {
+    ($convert:path: $($method:ident($scalar:ty)),+) => {$(
+        fn $method<E>(self, scalar: $scalar) -> Result<Value, E> {
+            Ok($convert(scalar))
+        }
+    )+};
+}
+
+fn as_text(integer: impl ToString) -> Value {
+    Value::String(integer.to_string())
+}
+
+impl<'de> Visitor<'de> for Types {
+    type Value = Value;
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("a YAML value")
+    }
+
+    visit_scalars!(Value::from: visit_bool(bool), visit_str(&str), visit_f64(f64), visit_i64(i64), visit_u64(u64));
+    visit_scalars!(as_text: visit_i128(i128), visit_u128(u128));
+
+    fn visit_unit<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_none<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut yaml: A) -> Result<Value, A::Error> {
+        std::iter::from_fn(|| yaml.next_element().transpose()).map(|item| item.map(|FirstPass(typed)| typed)).collect()
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut yaml: A) -> Result<Value, A::Error> {
+        let entries = std::iter::from_fn(|| yaml.next_entry::<String, FirstPass>().transpose());
+        entries.map(|entry| entry.map(|(key, FirstPass(typed))| (key, typed))).collect()
+    }
 }
 
 /// Reads a node for which the first pass gave this value.
