@@ -228,12 +228,17 @@ step_pods() {
 cluster_id() { kubectl get configmap holdfast-cluster --output 'jsonpath={.data.cluster-id}'; }
 
 # Two volumes are lost, and the third member's data becomes a new cluster.
-step_snapshot() {
-    local id
-    id=$(cluster_id)
+# The leader holdfast-2 survives.
+lose_quorum() {
     ctl move-leader holdfast-2
     lose_volumes holdfast-{0,1}
     serves_nothing holdfast-{0,1}
+}
+
+step_snapshot() {
+    local id
+    id=$(cluster_id)
+    lose_quorum
     kubectl exec holdfast-2 -- holdfastctl snapshot save /var/lib/holdfast/backup.db --without-quorum
     kubectl cp holdfast-2:/var/lib/holdfast/backup.db "$KUBE_DIR/backup.db"
     prints ok kubectl exec -i holdfast-2 -- sh -c 'cmp - /var/lib/holdfast/backup.db && echo ok' <"$KUBE_DIR/backup.db"
@@ -251,9 +256,7 @@ step_snapshot() {
 step_recover() {
     local id
     id=$(cluster_id)
-    ctl move-leader holdfast-2
-    lose_volumes holdfast-{0,1}
-    serves_nothing holdfast-{0,1}
+    lose_quorum
     prints 'It serves' ctl recover --yes
     all_ready
     measure "lose two volumes, recover from the third"

@@ -141,7 +141,7 @@ async fn open_member(
     } else {
         peers.set_addresses(resolved.joined_addresses.clone());
     }
-    Box::pin(recovery::fencing::stop_old_cluster(&stopped, dial, &opened)).await;
+    Box::pin(recovery::fencing::stop_old_cluster(&stopped, dial, &opened)).await?;
     Ok((resolved, opened, peers))
 }
 

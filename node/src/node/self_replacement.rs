@@ -100,8 +100,9 @@ pub async fn run(
     if rt::timeout(LEADER_TIMEOUT, Box::pin(replacing)).await.is_err() {
         return Err(StartError::RejoinFailed { reason: reported, loss: Box::new(error) });
     }
-    remove_member_files(settings, io).await?;
+    // Before the removal, which the next start finishes after a crash.
     sometimes!(MemberReplacedItself);
+    remove_member_files(settings, io).await?;
     tracing::warn!(event = "membership", doc, "member replaced");
     Ok(())
 }

@@ -84,6 +84,13 @@ pub enum Rejection {
     Final(String),
 }
 
+impl Rejection {
+    pub fn reason(&self) -> &str {
+        let (Self::NotYet(reason) | Self::Final(reason)) = self;
+        reason
+    }
+}
+
 /// The value of `--confirm-new-cluster` that covers every code, but for the replacement of a running cluster.
 const CONFIRM_ALWAYS: &str = "always";
 

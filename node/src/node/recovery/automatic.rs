@@ -58,8 +58,8 @@ pub async fn run_following(recovery: Arc<Recovery>) {
             continue;
         }
         let followed = Box::pin(recovery.follow_recovered_primary(row.delay_ms())).await;
-        if let Err(Rejection::NotYet(reason) | Rejection::Final(reason)) = followed {
-            tracing::debug!(reason, "recovered primary not followed yet");
+        if let Err(rejection) = followed {
+            tracing::debug!(reason = rejection.reason(), "recovered primary not followed yet");
         }
         rt::sleep(backoff.next_delay()).await;
     }

@@ -14,7 +14,7 @@ use super::plan::{Plan, goes_back};
 use super::source::{Content, blocking, in_time};
 use super::{DOC, Phase, Recovery, set_aside, switch};
 use crate::archive::{Progress, RESERVED_BYTES};
-use crate::node::bootstrap::{Rejection, audit_creation};
+use crate::node::bootstrap::audit_creation;
 use crate::node::first_state::{
     Backup, FirstState, FirstStateError, FirstStateSummary, NewCluster, NewRevisions, Recovering, Restore, Source,
 };
@@ -28,7 +28,7 @@ pub async fn run(recovery: Arc<Recovery>, plan: Arc<Plan>, progress: Progress, r
     recovery.announce(|standing| standing.is_recovering = true);
     let executed = match &turn {
         Ok(_) => Box::pin(recovery.prepare_and_commit(&plan, &progress, remote)).await,
-        Err(Rejection::NotYet(reason) | Rejection::Final(reason)) => Err(reason.clone()),
+        Err(rejection) => Err(rejection.reason().to_owned()),
     };
     match executed {
         Ok(done) => {
@@ -66,7 +66,7 @@ impl Recovery {
         let (cluster, summary, warnings) = self.prepare(plan, unix_ms, progress).await.map_err(hint)?;
         progress.begin("checking the plan again", 0);
         let checked = self.check_again(plan).await;
-        checked.map_err(|(Rejection::NotYet(it) | Rejection::Final(it))| format!("{it}; run the command again"))?;
+        checked.map_err(|rejection| format!("{}; run the command again", rejection.reason()))?;
         if self.running().is_none() {
             // A running member records the call itself.
             let prepared = Settings { data_dir: settings.data_dir.join(switch::UNFINISHED), ..settings.clone() };

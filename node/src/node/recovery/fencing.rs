@@ -9,15 +9,18 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use holdfast_base::types::ClusterId;
 use holdfast_base::{mutant_active, rt};
 use holdfast_proto::peer::{ClusterReplacement, RecoveryRecord};
 use holdfast_store::state::{self, RevisionJump};
+use holdfast_store::storage::{EngineError, View};
 
 use super::source::in_time;
 use super::survey::{Reply, query};
 use crate::archive::{Archive, ArchiveError, ArchiveStore};
 use crate::member::Member;
 use crate::net::Dialer;
+use crate::node::StartError;
 use crate::node::bootstrap::predecessors::STOP_TIME;
 use crate::node::io::Io;
 use crate::node::open::OpenedData;
@@ -31,21 +34,21 @@ const RETRY_BACKOFF: rt::Backoff = rt::Backoff::new(Duration::from_secs(1), Dura
 const STATE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// On the host, before it issues a revision: returns when the old cluster cannot commit a write any more.
-pub async fn stop_old_cluster(member: &StoppedMember<'_>, dialer: &Dialer, opened: &OpenedData) {
-    let (settings, engine) = (member.settings, opened.store.engine());
-    let read = || {
-        let view = engine.view();
-        RevisionJump::pending(&*view).ok()??;
-        let replacement =
-            state::replacement(&*view, member.resolved.identity.cluster, &settings.cluster_name).ok()??;
-        Some((replacement, state::recovery(&*view).ok()??))
-    };
-    let Some((replacement, RecoveryRecord { stops_needed: needed, running_urls, voter_urls, .. })) = read() else {
-        return;
+pub async fn stop_old_cluster(
+    member: &StoppedMember<'_>,
+    dialer: &Dialer,
+    opened: &OpenedData,
+) -> Result<(), StartError> {
+    let settings = member.settings;
+    let engine = opened.store.engine();
+    let pending = pending_recovery(&*engine.view(), member.resolved.identity.cluster, &settings.cluster_name);
+    let pending = pending.map_err(|source| StartError::State { dir: settings.data_dir.clone(), source })?;
+    let Some((replacement, RecoveryRecord { stops_needed: needed, running_urls, voter_urls, .. })) = pending else {
+        return Ok(());
     };
     member.announce(replacement.clone());
     if mutant_active!(RecoveredClusterServesAtOnce) {
-        return;
+        return Ok(());
     }
     // A client fails while its endpoints belong to two clusters.
     let all_running = join_all(running_urls.iter().map(|url| wait_until_stopped(url, dialer, &replacement)));
@@ -71,6 +74,19 @@ pub async fn stop_old_cluster(member: &StoppedMember<'_>, dialer: &Dialer, opene
         () = through_archive => {}
     }
     member.status.clear();
+    Ok(())
+}
+
+/// `None` unless the state is of a recovery, and has issued no revision yet.
+fn pending_recovery(
+    view: &dyn View,
+    cluster: ClusterId,
+    name: &str,
+) -> Result<Option<(ClusterReplacement, RecoveryRecord)>, EngineError> {
+    if RevisionJump::pending(view)?.is_none() {
+        return Ok(None);
+    }
+    Ok(state::replacement(view, cluster, name)?.zip(state::recovery(view)?))
 }
 
 async fn wait_until_stopped(url: &str, dialer: &Dialer, replacement: &ClusterReplacement) {
@@ -114,5 +130,25 @@ pub async fn run_marking(member: Arc<Member>, settings: Settings, io: Io) {
     }
     if let Some(replacement) = member.replacement().filter(ClusterReplacement::is_recovery) {
         mark_archive(&settings, &io, &replacement).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_base::types::Revision;
+    use holdfast_store::storage::{Batch, Column, empty_engine};
+
+    use super::*;
+
+    #[test]
+    fn unreadable_record_is_not_taken_for_a_missing_one() {
+        let engine = empty_engine();
+        RevisionJump { issued: Revision(5), at_least: Revision(9) }.store(&*engine).unwrap();
+        assert!(pending_recovery(&*engine.view(), ClusterId(1), "prod").unwrap().is_none());
+
+        let mut damage = Batch::default();
+        damage.put(Column::Meta, "recovery", &b"\xff"[..]);
+        engine.write(damage).unwrap();
+        assert!(pending_recovery(&*engine.view(), ClusterId(1), "prod").is_err());
     }
 }

@@ -98,8 +98,7 @@ impl Recovery {
             }
             rt::sleep(SILENCE_MIN.saturating_sub(rt::elapsed_since(begun))).await;
             survey = self.survey().await;
-            self.check_alone(&survey, request)
-                .map_err(|(Rejection::NotYet(it) | Rejection::Final(it))| Rejection::NotYet(it))?;
+            self.check_alone(&survey, request).map_err(|rejection| Rejection::NotYet(rejection.reason().to_owned()))?;
         }
         self.assemble(request, &survey, source, (archived, is_running)).map(Planned::Here)
     }
