@@ -23,6 +23,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "grpc/kms.proto",
         "etcd/lock.proto",
         "etcd/election.proto",
+        "holdfast/batch.proto",
         "holdfast/fencing.proto",
         "holdfast/policy.proto",
         "holdfast/inspect.proto",

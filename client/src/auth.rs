@@ -58,7 +58,10 @@ impl Identity {
 
     /// The channel, with the token added to every request. Fetches the token if there is none.
     pub(crate) async fn authenticate(&self, channel: Channel, timeout: std::time::Duration) -> Result<Channel, Status> {
-        self.fetch(channel.clone(), timeout).await?;
+        if matches!(*self.token.lock(), TokenState::Unknown) {
+            // Boxed, because its future would be a large part of that of each request.
+            Box::pin(self.fetch(channel.clone(), timeout)).await?;
+        }
         let token = Arc::clone(&self.token);
         Ok(Channel::new(channel.map_request(move |mut request: http::Request<tonic::body::Body>| {
             if let TokenState::Known(token) = &*token.lock() {
@@ -69,9 +72,6 @@ impl Identity {
     }
 
     async fn fetch(&self, channel: Channel, timeout: std::time::Duration) -> Result<(), Status> {
-        if !matches!(*self.token.lock(), TokenState::Unknown) {
-            return Ok(());
-        }
         let (deadline, late) = (rt::Instant::now() + timeout, |_| Status::unavailable("authentication timeout"));
         let _one_at_a_time = rt::timeout_at(deadline, self.fetching.lock()).await.map_err(late)?;
         if !matches!(*self.token.lock(), TokenState::Unknown) {

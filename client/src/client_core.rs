@@ -147,8 +147,11 @@ impl ClientCore {
 
     /// A connection without a token.
     pub(crate) async fn open(&self, slot: &Endpoint, deadline: rt::Instant) -> Result<Connection, Status> {
+        if let Some(connection) = slot.established() {
+            return Ok(connection);
+        }
         let left = deadline.saturating_duration_since(rt::Instant::now());
-        let connect = slot.connection(self.connector.as_ref(), self.options.connect_timeout);
+        let connect = Box::pin(slot.connection(self.connector.as_ref(), &self.options));
         let connected = match rt::timeout(left, connect).await {
             Ok(connected) => connected,
             Err(_) if left < WAIT_MIN => {

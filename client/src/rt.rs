@@ -44,6 +44,11 @@ pub fn spawn(future: impl Future<Output = ()> + Send + 'static) -> Task {
     Task(task::spawn(future))
 }
 
+/// Lets the other tasks that are ready run first.
+pub(crate) async fn yield_now() {
+    task::yield_now().await;
+}
+
 /// Runs `future` to completion; it must have its own time limit.
 pub fn spawn_detached(future: impl Future<Output = ()> + Send + 'static) {
     drop(task::spawn(future));

@@ -8,6 +8,7 @@
 //!            kms.proto              -> kms                      Kubernetes' key management plugins
 //! holdfast/  log.proto              -> log                      contents of the Raft log, on disk
 //!            peer.proto             -> peer                     protocol between members
+//!            batch.proto            -> batch                    calls that travel together
 //!            archive.proto          -> archive                  objects of the archive
 //!            v1, fencing,           -> v1                       extensions to etcd's API
 //!            backup, policy,
@@ -24,6 +25,8 @@
 // Doc comments of generated code come from the `.proto` files, which are not Markdown.
 #![allow(rustdoc::all, clippy::all)]
 
+#[doc(hidden)]
+pub mod batch;
 mod bytes_codec;
 #[doc(hidden)]
 pub mod endpoint;

@@ -94,6 +94,10 @@ impl Agent {
         let agent = Arc::clone(&self.shared);
         Box::pin(async move {
             let path = request.uri().path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/"));
+            // Its calls would pass the agent unseen. After this answer, a client sends them one by one.
+            if path.path() == holdfast_proto::batch::PATH {
+                return Ok(Status::unimplemented("holdfast: the agent takes no batches").into_http());
+            }
             let method = Method::of(path.path());
             let mut grpc = tonic::server::Grpc::new(BytesCodec)
                 .accept_compressed(CompressionEncoding::Gzip)

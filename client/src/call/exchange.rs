@@ -11,14 +11,15 @@ use tonic::{Code, Response, Status};
 
 use super::attempts::Call;
 use super::overdue::{Overdue, Success};
-use super::{HasHeader, Reply, is_header_only};
+use super::{HasHeader, Reply, Route, is_header_only};
 use crate::call::idempotency::WriteKey;
 use crate::client_core::{ATTEMPT_SHARE, WAIT_MIN};
+use crate::connection::batch::{Batchable, CALL_BYTES_MAX};
 use crate::connection::connect::{Channel, request_timeout_text};
 use crate::connection::endpoints::{Connection, Endpoint, Target};
 use crate::retry::{self, RequestKind};
-use crate::rt;
 use crate::stats::Count;
+use crate::{Priority, rt};
 
 /// Why an attempt has brought no response.
 pub(super) enum AttemptError {
@@ -155,6 +156,11 @@ where
             metadata.insert(MAX_STALENESS_MS, u32::try_from(staleness.as_millis()).unwrap_or(u32::MAX).into());
         }
         self.span.insert_into(metadata);
+        let Route { is_point_read, accepts_key, request_bytes, .. } = self.route;
+        // With P0, a call must not share a stream with a large response.
+        if (is_point_read || accepts_key) && request_bytes <= CALL_BYTES_MAX && self.priority() != Priority::P0 {
+            message.extensions_mut().insert(Batchable);
+        }
         message
     }
 }

@@ -118,7 +118,7 @@ impl Connector for TcpConnector {
 }
 
 /// Appends the detail of an error to its text. Holdfast sends it apart, because etcd's clients compare whole texts.
-fn with_detail<B>(mut response: http::Response<B>) -> http::Response<B> {
+pub(super) fn with_detail<B>(mut response: http::Response<B>) -> http::Response<B> {
     let headers = response.headers_mut();
     if let Some(Ok(detail)) = headers.get(DETAIL).map(http::HeaderValue::to_str)
         && let Some(Ok(text)) = headers.get(Status::GRPC_MESSAGE).map(http::HeaderValue::to_str)

@@ -9,6 +9,7 @@
 //! conflict       fails requests while the endpoints belong to unrelated primaries
 //! leader_search  why no leader was found, for the error of a request that times out
 //! connect        turns an address into a channel; a simulator replaces the transport here
+//! batch          sends calls that wait together in one message
 //! dial           the socket below a channel
 //! tls, trust     the settings of TLS, and the verification of server certificates
 //! ```
@@ -16,6 +17,7 @@
 //! Connections are made when first needed, and count as established only once the server has answered. A failure to
 //! connect is marked as such, so `call` knows that the request was not sent and may be repeated.
 
+pub(crate) mod batch;
 pub(crate) mod breaker;
 pub(crate) mod conflict;
 pub(crate) mod connect;

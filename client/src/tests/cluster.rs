@@ -240,6 +240,9 @@ impl Cluster {
 
     async fn serve(self, member: usize, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
         let (head, mut body) = request.into_parts();
+        if head.uri.path() == holdfast_proto::batch::PATH {
+            return Ok(Status::unimplemented("no batches").into_http());
+        }
         let frame = body.frame().await.expect("a message")?.into_data().expect("data");
         self.cross_link(member).await?;
         let method = head.uri.path().rsplit('/').next().expect("a method").to_owned();

@@ -72,7 +72,7 @@ impl Member {
         let forwarded = ProposeResponse { outcomes: effects.outcomes.remove(0), ..ProposeResponse::default() };
         assert_eq!(ProposeResponse::decode(&*forwarded.encode_to_vec()).as_ref(), Ok(&forwarded));
         if let Some(Answer::DeferredTxn(txn)) = &forwarded.outcomes[0].result {
-            let _may_be_too_large = state::read_deferred(&*engine.view(), txn);
+            let _may_be_too_large = state::read_deferred(&*engine.view(), Default::default(), txn);
         }
         if effects.compacted.is_some() {
             let step = mvcc::gc_step(&*engine.view(), 4).map_err(|error| error.to_string())?;

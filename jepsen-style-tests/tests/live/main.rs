@@ -4,6 +4,7 @@
 
 #![cfg(not(madsim))]
 
+mod batches;
 mod cluster;
 mod coordination;
 mod ctl;

@@ -247,6 +247,7 @@ pub fn client_services(options: &ApiOptions) -> ClientServices {
         router: handler(etcd::reflection::add(routes)),
         direct: Box::new(move |path, head, message| wire::direct::call(&kv, path, head, message)),
     });
+    let grpc = wire::batch::wrap(grpc);
     ClientServices { grpc, inbound_calls: InboundCalls::default(), proxied, context, options: options.clone() }
 }
 

@@ -29,6 +29,7 @@ use bytes::{Bytes, BytesMut};
 use holdfast_backup::encryption::{FileEncryptor, Key};
 use holdfast_base::env::DiskFile;
 use holdfast_base::types::Revision;
+use holdfast_proto::mvccpb::KeyValue;
 use holdfast_proto::peer::Membership;
 use holdfast_store::auth::{self, AuthState};
 use holdfast_store::mvcc::{self, Event, EventKind, EventRevision, ReadError, RevisionBounds};
@@ -134,7 +135,7 @@ impl SnapshotWriter {
             if behind.is_some_and(|behind| event.rev >= behind.first) {
                 return ControlFlow::Break(());
             }
-            entries.push(entry_of(&event));
+            entries.push(BboltEntry { key: key_of(event.rev, event.kind), value: value_of(&event).encode_to_vec() });
             ControlFlow::Continue(())
         })?;
         Ok(bbolt_writer::leaf(self.first_leaf_page + leaf.page, &entries).freeze())
@@ -145,13 +146,13 @@ fn leaves(view: &dyn View) -> Result<Vec<Leaf>, ReadError> {
     let mut leaves: Vec<Leaf> = Vec::new();
     let mut size = LeafSize::default();
     mvcc::scan_events(view, EventRevision::start_of(Revision(0)), &mut |event| {
-        let BboltEntry { key, value } = entry_of(&event);
-        if leaves.is_empty() || !size.has_space(key.len(), value.len()) {
+        let (key_bytes, value_bytes) = (key_of(event.rev, event.kind).len(), value_of(&event).encoded_len());
+        if leaves.is_empty() || !size.has_space(key_bytes, value_bytes) {
             let page = leaves.last().map_or(0, |leaf| leaf.page + leaf.pages);
             leaves.push(Leaf { first: event.rev, kind: event.kind, page, pages: 0 });
             size = LeafSize::default();
         }
-        size.add(key.len(), value.len());
+        size.add(key_bytes, value_bytes);
         if let Some(leaf) = leaves.last_mut() {
             leaf.pages = size.pages();
         }
@@ -169,12 +170,12 @@ fn key_of(rev: EventRevision, kind: EventKind) -> Vec<u8> {
     key
 }
 
-fn entry_of(event: &Event) -> BboltEntry {
+fn value_of(event: &Event) -> KeyValue {
     let mut kv = event.to_key_value();
     if event.kind == EventKind::Delete {
         kv.mod_revision = 0;
     }
-    BboltEntry { key: key_of(event.rev, event.kind), value: kv.encode_to_vec() }
+    kv
 }
 
 /// etcd's `leasepb.Lease`, not part of its API.

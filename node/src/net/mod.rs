@@ -43,16 +43,17 @@ pub use self::handler::{Handler, is_grpc};
 pub use self::peer_proofs::{PeerProofs, PresentedProof, ProofDigest};
 #[cfg(madsim)]
 pub use self::sim::{
-    BoundListener, ClosedWindow, Connections, Resolver, bind, bind_unix, call_memory, connect, connect_for, get_page,
+    BoundListener, ClosedWindow, Connections, Resolver, bind, bind_unix, call_memory, connect, connect_for,
+    count_until_sent, get_page,
     link_faults::{LinkFaults, set_link_faults},
-    serve, set_call_under_way,
+    serve, set_call_under_way, spawn_for_call,
 };
 #[cfg(not(madsim))]
 pub use self::{
     dial::{connect, connect_for, page::get_page, resolve::Resolver},
     http2::rewrite_authority::AuthorityRewriter,
     limits::connections::Connections,
-    server::calls::{call_memory, set_call_under_way},
+    server::calls::{call_memory, count_until_sent, set_call_under_way, spawn_for_call},
     server::listener::{BoundListener, bind, bind_unix},
     server::serve,
 };

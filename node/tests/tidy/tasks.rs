@@ -15,8 +15,9 @@ const WHY: &str = "a panic in it would not be detected: start it with Halt::supe
 const STARTS: [&str; 2] = ["spawn", "spawn_thread"];
 
 /// Files of `node/src` with unsupervised tasks, their number, and why a failure is harmless.
-const PLAIN: [(&str, usize, &str); 20] = [
+const PLAIN: [(&str, usize, &str); 21] = [
     ("replication/migration/source.rs", 1, "renews one connection: its caller gets an error"),
+    ("api/call/passwords.rs", 1, "verifies one password: its caller gets an error"),
     ("api/holdfast/job.rs", 1, "one request of an operator: its stream ends without a result"),
     ("api/wire/large_response.rs", 1, "frees one response if its client stops reading"),
     ("api/etcd/recipes/mod.rs", 1, "one call of Lock or Election: its caller gets an error"),

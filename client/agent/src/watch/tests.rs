@@ -152,6 +152,24 @@ fn progress_that_the_application_has_not_requested_only_moves_the_watches() {
 }
 
 #[test]
+fn further_progress_reaches_an_application_that_wants_it() {
+    let mut stream = Stream::new(10);
+    stream.watchers.has_ordered_progress = true;
+    stream.request(RequestUnion::CreateRequest(WatchCreateRequest { progress_notify: true, ..Default::default() }));
+    assert_eq!(stream.receive([created(0, 10), progress(STREAM_ID, 11)]), ["0 created @10"]);
+    stream.request_progress();
+    let notices = [12, 12, 13].map(|revision| progress(STREAM_ID, revision));
+    assert_eq!(stream.receive(notices), ["-1 progress @12", "-1 progress @13"]);
+    stream.watchers.request_progress();
+    assert_eq!(stream.receive([progress(STREAM_ID, 14)]), NOTHING, "after the agent's own request");
+    stream.request_progress();
+    assert_eq!(stream.receive([progress(STREAM_ID, 15)]), ["-1 progress @15"]);
+    stream.create(1, 0);
+    let delivered = stream.receive([progress(STREAM_ID, 16), created(1, 16), progress(STREAM_ID, 17)]);
+    assert_eq!(delivered, ["1 created @16"]);
+}
+
+#[test]
 fn progress_covers_earlier_creations_and_never_goes_back() {
     let mut stream = Stream::with_one_watch();
     stream.create(0, 0);

@@ -49,6 +49,8 @@ pub(super) struct Watchers {
     chosen_ids: BTreeSet<i64>,
     next_id: i64,
     progress: Option<AwaitedProgress>,
+    /// Whether the last progress request was the application's, and not the agent's own.
+    has_requested_progress: bool,
     /// The header with the highest revision that the application has got.
     newest: ResponseHeader,
 }
@@ -93,6 +95,7 @@ impl Watchers {
             chosen_ids: BTreeSet::new(),
             next_id: 0,
             progress: None,
+            has_requested_progress: false,
             newest: ResponseHeader::default(),
         }
     }
@@ -134,6 +137,7 @@ impl Watchers {
             self.progress = None;
             return;
         }
+        self.has_requested_progress = self.progress.is_some();
         if let Some(progress) = &mut self.progress {
             progress.is_member_lagging = false;
         }
@@ -310,6 +314,9 @@ impl Watchers {
         if self.has_ordered_progress {
             self.active.values_mut().for_each(|watcher| watcher.advance_to(header.revision));
         }
+        if self.progress.is_none() && self.wants_further_progress() && header.revision > self.newest.revision {
+            return self.deliver(response);
+        }
         let Some(progress) = self.progress.as_mut().filter(|progress| progress.unanswered_creations == 0) else {
             return;
         };
@@ -318,6 +325,14 @@ impl Watchers {
             self.progress = None;
             self.deliver(response);
         }
+    }
+
+    /// Whether the application gets the notifications that a member sends after the answer to a request.
+    fn wants_further_progress(&self) -> bool {
+        self.has_requested_progress
+            && self.has_ordered_progress
+            && self.unanswered.is_empty()
+            && self.active.values().all(|watcher| watcher.request.progress_notify)
     }
 
     fn deliver(&mut self, response: WatchResponse) {

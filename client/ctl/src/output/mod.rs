@@ -122,7 +122,7 @@ pub(crate) fn counted(count: impl Into<u64>, noun: &str) -> String {
 
 /// Each item stays one line, whatever it contains.
 pub(crate) fn lines(lines: impl Iterator<Item = String>) -> Vec<u8> {
-    lines.flat_map(|line| (printable(&line) + "\n").into_bytes()).collect()
+    lines.map(|line| printable(&line) + "\n").collect::<String>().into_bytes()
 }
 
 fn no_table() -> Failure {

@@ -35,6 +35,8 @@ pub(crate) use self::clusters::TermChange;
 use self::clusters::{ClusterMember, KnownCluster};
 pub(crate) use self::liveness::LATE_MIN;
 use self::liveness::{RoundTrips, counting_frames};
+use crate::Options;
+use crate::connection::batch::batching;
 use crate::connection::breaker::{BreakerState, CircuitBreaker};
 use crate::connection::connect::{Channel, Connector, not_connected, reason, url_of};
 use crate::connection::silence::PingDemand;
@@ -65,7 +67,7 @@ pub enum Target {
 pub(crate) struct Endpoint {
     pub(crate) address: String,
     /// Held while connecting, so that concurrent callers make one connection.
-    connection: Arc<tokio::sync::Mutex<EndpointConnection>>,
+    connection: Arc<tokio::sync::RwLock<EndpointConnection>>,
     /// The newest connection that failed. Outside the lock, so that a failed request does not wait for a connect.
     broken_generation: AtomicU64,
     /// Another endpoint belongs to the primary of its cluster, or to a later one.
@@ -146,12 +148,9 @@ impl Endpoint {
 
     /// The endpoint's channel; connects if there is none. A failure means that nothing was sent. If the caller stops
     /// waiting, the attempt goes on, and a later caller finds the connection.
-    pub(crate) async fn connection(
-        &self,
-        connector: &dyn Connector,
-        connect_timeout: Duration,
-    ) -> Result<Connection, Status> {
-        let mut link = Arc::clone(&self.connection).lock_owned().await;
+    pub(crate) async fn connection(&self, connector: &dyn Connector, options: &Options) -> Result<Connection, Status> {
+        let Options { connect_timeout, response_bytes_max, .. } = *options;
+        let mut link = Arc::clone(&self.connection).write_owned().await;
         if link.generation <= self.broken_generation.load(Ordering::Acquire) {
             link.channel = None;
         }
@@ -172,9 +171,17 @@ impl Endpoint {
                 }
                 Err(_) => Err(not_connected(format_args!("connect timeout: {address}, {connect_timeout:?}"))),
             };
-            link.record_attempt(connected.map(|channel| counting_frames(channel, frames)))
+            link.record_attempt(connected.map(|channel| batching(counting_frames(channel, frames), response_bytes_max)))
         };
         rt::spawn_and_wait(attempt).await.unwrap_or_else(|| Err(not_connected("client stopping")))
+    }
+
+    /// The connection if it is established. Concurrent callers do not wait for one another.
+    pub(crate) fn established(&self) -> Option<Connection> {
+        let link = self.connection.try_read().ok()?;
+        let channel =
+            link.channel.clone().filter(|_| link.generation > self.broken_generation.load(Ordering::Acquire))?;
+        Some(Connection { channel, generation: link.generation })
     }
 
     /// Makes the next caller open a new connection, unless `broken` was replaced already.

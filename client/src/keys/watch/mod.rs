@@ -146,7 +146,7 @@ struct ProgressRequests {
     sender: Option<mpsc::Sender<WatchRequest>>,
     /// The caller waits for an answer.
     is_wanted: bool,
-    /// The watch itself does. The caller did not request that answer, and does not get it.
+    /// The last request was the watch's own. The caller does not get its answers, of which there may be several.
     is_refreshing: bool,
 }
 
@@ -161,9 +161,7 @@ impl ProgressRequests {
 
     /// Records an answer. Returns whether the caller gets it.
     fn record_answer(&mut self) -> bool {
-        let is_wanted = std::mem::take(&mut self.is_wanted);
-        let is_refreshing = std::mem::take(&mut self.is_refreshing);
-        is_wanted || !is_refreshing
+        std::mem::take(&mut self.is_wanted) || !self.is_refreshing
     }
 }
 
@@ -185,6 +183,7 @@ impl Watch {
     pub fn request_progress(&self) {
         let mut requests = self.progress_requests.lock();
         requests.is_wanted = true;
+        requests.is_refreshing = false;
         requests.send();
     }
 }

@@ -4,7 +4,7 @@
 //! configured keys. A member behind the token's log index catches up first, so clients can authenticate at one member
 //! and continue at another.
 //!
-//! bcrypt is slow by design: passwords are hashed in a pool of their own, in which addresses and user names take turns.
+//! bcrypt is slow by design: passwords are hashed in a pool of their own (`passwords.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
 
-use super::login_queues::LoginQueues;
+use super::passwords::Passwords;
 use crate::api::Components;
 use crate::api::grpc_status::{self, OrStatus as _};
 use crate::member::{Deadline, Member, RequestError};
@@ -89,7 +89,7 @@ struct Inner {
     tokens: TokenProvider,
     hash_cost: u32,
     used_tokens: Mutex<UsedTokens>,
-    login_queues: LoginQueues,
+    passwords: Passwords,
     /// For this member's [`TokenKey`]. Never stored or sent.
     key_seed: LazyLock<Vec<u8>>,
     /// Held while the public key is proposed, so that concurrent logins propose it once.
@@ -168,7 +168,7 @@ impl Authenticator {
             tokens,
             hash_cost,
             used_tokens: Mutex::default(),
-            login_queues: LoginQueues::default(),
+            passwords: Passwords::new(),
             key_seed: LazyLock::new(Self::generate_secret),
             publishing_key: tokio::sync::Mutex::default(),
         };
@@ -361,10 +361,10 @@ impl Authenticator {
             Some(user) => user.fields.password.clone(),
             None => auth::dummy_hash(self.inner.hash_cost).into(),
         };
-        let turn = self.inner.login_queues.wait_for_turn(client, name, deadline.remaining()).await;
-        let turn = turn.ok_or_else(|| self.inner.admission.reject_by_overload(Priority::P1))?;
-        let fits = run_hash(deadline, move || auth::verify_password(&password, &hash)).await?;
-        drop(turn);
+        let verifying = self.inner.passwords.verify((client, name), password, hash, deadline.remaining());
+        let fits =
+            rt::timeout(deadline.remaining(), Box::pin(verifying)).await.map_err(|_| grpc_status::timed_out())?;
+        let fits = fits.ok_or_else(|| self.inner.admission.reject_by_overload(Priority::P1))?;
         let Some(user) = with_password.filter(|_| fits) else { return Err(grpc_status::auth_failed()) };
         let now_unix_ms = rt::wall_unix_ms();
         match &self.inner.tokens {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_base::rt;
-use holdfast_base::types::{RequestClass, Revision};
+use holdfast_base::types::{Priority, RequestClass, Revision};
 use holdfast_proto::etcdserverpb::ResponseHeader;
 use holdfast_store::auth::{BuiltinRole, Caller, RequiredAccess};
 use holdfast_store::mvcc::author;
@@ -42,6 +42,8 @@ pub struct CallContext {
     pub served_revision: Option<Revision>,
     pub request_bytes: usize,
     pub class: RequestClass,
+    /// True if the client could have chosen a priority, and has not.
+    pub has_default_priority: bool,
     pub idempotency: Option<Arc<KeyedCall>>,
     /// Set if the call is sampled.
     pub trace: Option<rt::Trace>,
@@ -66,11 +68,18 @@ impl CallContext {
             long_deadline: Deadline::at(start + client_timeout.unwrap_or(LONG_DEADLINE_MAX).min(LONG_DEADLINE_MAX)),
             request_bytes,
             class: RequestClass::Essential,
+            has_default_priority: false,
             outcome_by: None,
             served_revision: None,
             idempotency: None,
             trace: None,
         }
+    }
+
+    /// Gives a step of a lock P0, unless its client has chosen a priority. etcd's libraries choose none.
+    #[must_use]
+    pub fn of_lock(self) -> Self {
+        if self.has_default_priority { Self { class: RequestClass::Data(Priority::P0), ..self } } else { self }
     }
 
     pub fn requester(&self) -> Requester<'_> {

@@ -44,8 +44,8 @@ struct Queue {
 }
 
 /// A login in one queue, which it leaves when this is dropped.
-pub struct QueueSlot<'q> {
-    queues: &'q LoginQueues,
+pub struct QueueSlot {
+    queues: Arc<LoginQueues>,
     id: QueueId,
     permit: Option<OwnedSemaphorePermit>,
 }
@@ -53,11 +53,11 @@ pub struct QueueSlot<'q> {
 impl LoginQueues {
     /// `None` if a queue is full, or if the turn does not come early enough.
     pub async fn wait_for_turn(
-        &self,
+        self: &Arc<Self>,
         client: Option<IpAddr>,
         name: &str,
         time_left: Duration,
-    ) -> Option<[QueueSlot<'_>; 3]> {
+    ) -> Option<[QueueSlot; 3]> {
         let bucket =
             if name == auth::ROOT { SHARED_BUCKETS } else { crc32fast::hash(name.as_bytes()) % SHARED_BUCKETS };
         let pass_all = async {
@@ -70,9 +70,9 @@ impl LoginQueues {
         rt::timeout(time_left.mul_f64(WAIT_SHARE), Box::pin(pass_all)).await.ok()?
     }
 
-    async fn pass(&self, id: QueueId) -> Option<QueueSlot<'_>> {
+    async fn pass(self: &Arc<Self>, id: QueueId) -> Option<QueueSlot> {
         let running = self.join(id)?;
-        let mut slot = QueueSlot { queues: self, id, permit: None };
+        let mut slot = QueueSlot { queues: Arc::clone(self), id, permit: None };
         slot.permit = Some(running.acquire_owned().await.ok()?);
         Some(slot)
     }
@@ -88,7 +88,7 @@ impl LoginQueues {
     }
 }
 
-impl Drop for QueueSlot<'_> {
+impl Drop for QueueSlot {
     fn drop(&mut self) {
         drop(self.permit.take());
         let mut queues = self.queues.0.lock();
@@ -109,7 +109,7 @@ mod tests {
 
     /// How many logins of the flood have their turn before the other login, which comes last.
     async fn turns_before(flood: impl Iterator<Item = (u8, String)>, other: (u8, &str)) -> usize {
-        let (queues, other) = (&LoginQueues::default(), (other.0, other.1.to_owned()));
+        let (queues, other) = (&Arc::new(LoginQueues::default()), (other.0, other.1.to_owned()));
         let log_in = async |login: (u8, String)| {
             let turn = queues.wait_for_turn(Some([10, 0, 0, login.0].into()), &login.1, Duration::from_secs(60)).await;
             rt::sleep(Duration::from_millis(5)).await;

@@ -17,6 +17,7 @@ mod login_queues;
 mod member_policy;
 mod options;
 mod overload_sample;
+mod passwords;
 mod record;
 mod request_head;
 mod required_role;
@@ -29,7 +30,7 @@ use std::time::Duration;
 
 use holdfast_base::metrics::{MethodMetrics, ReplicationMetrics, RpcKind};
 use holdfast_base::rt;
-use holdfast_base::types::RequestClass;
+use holdfast_base::types::{Priority, RequestClass};
 use holdfast_proto::metadata::REQUIRE_LEADER;
 use holdfast_store::auth::{BuiltinRole, Caller};
 use prost::Message;
@@ -359,7 +360,9 @@ impl RpcMethod {
         request: &impl Message,
     ) -> Result<CallContext, Status> {
         if self.class != MethodClass::Essential {
-            call.class = RequestClass::Data(options::priority(metadata)?);
+            let chosen = options::priority(metadata)?;
+            call.class = RequestClass::Data(chosen.unwrap_or(Priority::P1));
+            call.has_default_priority = chosen.is_none();
         }
         if self.class == MethodClass::Write {
             call.idempotency = KeyedCall::parse(metadata, self.method, request)?.map(Arc::new);

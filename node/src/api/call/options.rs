@@ -10,9 +10,9 @@ use tonic::metadata::MetadataMap;
 
 const STALENESS_MS_MAX: u64 = 24 * 3600 * 1000;
 
-pub fn priority(metadata: &MetadataMap) -> Result<Priority, Status> {
-    let Some(name) = metadata.get(PRIORITY) else { return Ok(Priority::P1) };
-    Priority::from_name(name.as_encoded_bytes()).ok_or_else(|| invalid(PRIORITY, "p0, p1 or p2"))
+pub fn priority(metadata: &MetadataMap) -> Result<Option<Priority>, Status> {
+    let Some(name) = metadata.get(PRIORITY) else { return Ok(None) };
+    Priority::from_name(name.as_encoded_bytes()).map(Some).ok_or_else(|| invalid(PRIORITY, "p0, p1 or p2"))
 }
 
 pub fn staleness_max(metadata: &MetadataMap) -> Result<Option<Duration>, Status> {

@@ -16,6 +16,7 @@ use holdfast_proto::etcdserverpb::{
 use holdfast_proto::log::Guard;
 use holdfast_proto::log::outcome::Result as Outcome;
 use holdfast_store::auth::{self, BuiltinRole, Caller, KeyRequest};
+use holdfast_store::lock;
 use holdfast_store::mvcc::{self, PageCounts};
 use holdfast_store::state::{command, read_txn, validate};
 use holdfast_store::storage::{CountedView, View};
@@ -73,7 +74,8 @@ impl KvService {
     }
 
     pub async fn serve_range(&self, head: &RequestHead, request: RangeRequest) -> Result<Reply<RangeResponse>, Status> {
-        let read = async |mut range: RangeRequest, call| {
+        let read = async |mut range: RangeRequest, call: CallContext| {
+            let call = if lock::requests::reads_predecessor(&range) { call.of_lock() } else { call };
             // A given revision may be newer than the local state.
             let age_max = staleness_max(&head.metadata)?.filter(|_| range.revision <= 0);
             let age_max =
@@ -96,12 +98,20 @@ impl KvService {
         head: &RequestHead,
         request: DeleteRangeRequest,
     ) -> Result<Reply<DeleteRangeResponse>, Status> {
-        let delete = |delete, call| self.reply_delete_range(delete, guards::from_metadata(&head.metadata), call);
+        let lease = lock::requests::lease_in_name(&request.key).filter(|_| request.range_end.is_empty());
+        let is_unlock = lease.is_some_and(|id| self.context.member().has_lease(id));
+        let delete = |delete, call: CallContext| {
+            let call = if is_unlock { call.of_lock() } else { call };
+            self.reply_delete_range(delete, guards::from_metadata(&head.metadata), call)
+        };
         self.delete_range.serve(LearnerPolicy::Rejected, Subject::Key(request.key.clone()), head, request, delete).await
     }
 
     pub async fn serve_txn(&self, head: &RequestHead, request: TxnRequest) -> Result<Reply<TxnResponse>, Status> {
-        let txn = |txn, call| self.reply_txn(txn, guards::from_metadata(&head.metadata), call);
+        let txn = |txn, call: CallContext| {
+            let call = if lock::requests::acquires(&txn) { call.of_lock() } else { call };
+            self.reply_txn(txn, guards::from_metadata(&head.metadata), call)
+        };
         self.txn.serve(LearnerPolicy::Rejected, first_key(&request).into(), head, request, txn).await
     }
 
@@ -285,7 +295,7 @@ impl KvService {
             route::check_keys_visible(context.member())?;
             context.check_debt(&tenants, &call)?;
             authorize_in(view, &call.caller, &auth::required_access(KeyRequest::Txn(&request)))?;
-            let mut response = read_txn(view, &request).or_status()?;
+            let mut response = read_txn(view, context.reads().range_counts(), &request).or_status()?;
             context.complete_header(&mut response.header);
             tenants.count_response_if_ok(response, |response| convert(response, view))
         };

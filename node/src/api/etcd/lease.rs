@@ -297,7 +297,8 @@ async fn remove_denied(
 
 impl Lease for LeaseService {
     async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> Result<Response<LeaseGrantResponse>, Status> {
-        self.grant.unary(request, |grant, call| self.answer_grant(grant, call)).await
+        // Each lock begins with a lease.
+        self.grant.unary(request, |grant, call| self.answer_grant(grant, call.of_lock())).await
     }
 
     async fn lease_revoke(

@@ -4,9 +4,10 @@
 //! ```text
 //!   requests    txn_shape.rs bounds a transaction; direct.rs calls the most frequent methods
 //!   responses   large_response.rs, in pieces.rs, counted by response_memory.rs; response_stream.rs for streams
-//!   both        transport.rs makes the gRPC library behave like grpc-go
+//!   both        transport.rs makes the gRPC library behave like grpc-go; batch.rs unpacks calls that came together
 //! ```
 
+pub(super) mod batch;
 pub(super) mod direct;
 pub(super) mod large_response;
 pub(super) mod pieces;

@@ -30,7 +30,7 @@ use holdfast_proto::log::Command;
 use holdfast_proto::log::command::Request;
 use holdfast_proto::v1::switch::Feature;
 use holdfast_store::auth::{self, RequiredAccess};
-use holdfast_store::mvcc::{self, AsOf, KeyMeta, ReadError};
+use holdfast_store::mvcc::{self, AsOf, KeyMeta, RangeCounts, ReadError};
 use holdfast_store::state::{self, KeyCounts};
 use holdfast_store::storage::{CountedView, View};
 use tonic::Status;
@@ -266,14 +266,16 @@ impl Footprint {
 
     fn measure(&self, view: &CountedView<'_>, counts: &KeyCounts, most: CostLimits) -> Result<Measured, Status> {
         // Apply reports the errors of the branch that it takes.
-        let exceeds = |rows_max, reads: &[RangeRequest]| {
-            view.within(rows_max, |view| reads.iter().for_each(|read| drop(mvcc::range(view, read)))).is_none()
+        let exceeds = |rows_max, reads: &[RangeRequest], counts: &RangeCounts| {
+            view.within(rows_max, |view| reads.iter().for_each(|read| drop(mvcc::range_with(view, counts, read))))
+                .is_none()
         };
-        if exceeds(SMALL_RANGE_ROWS_MAX, &self.reads) {
+        // The switch limits the keys of a range, also those that are only counted.
+        if exceeds(SMALL_RANGE_ROWS_MAX, &self.reads, &RangeCounts::default()) {
             return Ok(Measured { has_large_reads: true, ..Measured::default() });
         }
-        let mut measured =
-            Measured { has_large_ranges: exceeds(TURNLESS_ROWS_MAX, &self.ranges), ..Measured::default() };
+        let has_large_ranges = exceeds(TURNLESS_ROWS_MAX, &self.ranges, &counts.ranges());
+        let mut measured = Measured { has_large_ranges, ..Measured::default() };
         let mut kept_sum = 0;
         for key in &self.kept {
             let Some(meta) = mvcc::key_meta(view, key).or_status()?.filter(|_| kept_sum <= most.value_bytes) else {

@@ -90,9 +90,10 @@ pub async fn complete_txn(
             context.reads().read_barrier(deadline).await?;
         }
         let class = if call.class == RequestClass::Essential { call.class } else { RequestClass::Completion };
+        let reads = Arc::clone(context.reads());
         let read = move |view: &CountedView<'_>| {
             let _until_read = &held;
-            tenants.count_response_if_ok(read_deferred(view, &txn).or_status()?, Ok)
+            tenants.count_response_if_ok(read_deferred(view, reads.range_counts(), &txn).or_status()?, Ok)
         };
         context
             .reads()

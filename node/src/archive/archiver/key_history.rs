@@ -10,24 +10,31 @@
 //!                       ^ `next_before_revision`
 //! ```
 
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use holdfast_base::types::Revision;
-use holdfast_proto::v1::{ArchivedHistory, HistoryRequest, ReadArchivedHistoryRequest, RestoreTarget};
-use holdfast_store::inspect::{self, VersionPage};
+use holdfast_proto::v1::{ArchivedHistory, KeyVersion, ReadArchivedHistoryRequest, RestoreTarget};
+use holdfast_store::inspect::{self, revision_of};
+use holdfast_store::mvcc::versions::{self, Order};
 use holdfast_store::mvcc::{self, EventRevision};
 use holdfast_store::state;
 use holdfast_store::storage::Engine;
+use prost::Message as _;
 
 use super::Archiver;
 use crate::archive::log_reader::LogReader;
 use crate::archive::replay::{collect_garbage, replay_with};
 use crate::archive::{Archive, ArchiveError, Catalog, Progress, Restored, Stop, Workspace};
 
+/// Of the versions in one response. Each further response replays the base again.
+const RESPONSE_BYTES: usize = 16 * 1024 * 1024;
+
 /// The newest versions of a key in a state that is being replayed.
 struct Search {
-    request: HistoryRequest,
-    page: VersionPage,
+    request: ReadArchivedHistoryRequest,
+    found: NewestVersions,
     /// The first event that was not checked yet.
     next: EventRevision,
 }
@@ -38,11 +45,42 @@ impl Search {
         let view = engine.view();
         let revision = mvcc::revision(&*view)?;
         let end = EventRevision::start_of(revision.next().min(Revision(self.request.before_revision)));
-        let earlier = std::mem::replace(&mut self.page, VersionPage::new(&self.request));
-        self.page.read(&*view, &self.request.key, std::mem::replace(&mut self.next, end)..end)?;
-        let _is_full = earlier.versions.into_iter().try_for_each(|version| self.page.push(version));
-        self.page.more |= earlier.more;
+        let events = std::mem::replace(&mut self.next, end)..end;
+        versions::scan_key(&*view, &self.request.key, events, Order::OldestFirst, &mut |_, row| {
+            self.found.push(versions::read(&*view, row.meta.mod_rev)?, self.request.limit);
+            Ok(ControlFlow::Continue(()))
+        })?;
         Ok(revision)
+    }
+}
+
+/// Oldest first, in whole revisions.
+#[derive(Default)]
+struct NewestVersions {
+    versions: VecDeque<KeyVersion>,
+    bytes: usize,
+    /// An earlier version did not fit.
+    more: bool,
+}
+
+impl NewestVersions {
+    /// A `limit` of 0 is none. The newest revision always stays.
+    fn push(&mut self, version: KeyVersion, limit: u32) {
+        let newest = revision_of(&version);
+        self.bytes += version.encoded_len();
+        self.versions.push_back(version);
+        while (self.bytes > RESPONSE_BYTES || (limit > 0 && self.versions.len() > limit as usize))
+            && let Some(oldest) = self.oldest_revision().filter(|oldest| *oldest < newest)
+        {
+            while let Some(dropped) = self.versions.pop_front_if(|version| revision_of(version) == oldest) {
+                self.bytes -= dropped.encoded_len();
+            }
+            self.more = true;
+        }
+    }
+
+    fn oldest_revision(&self) -> Option<Revision> {
+        self.versions.front().map(revision_of)
     }
 }
 
@@ -52,8 +90,7 @@ impl Archiver {
         request: ReadArchivedHistoryRequest,
         progress: &Progress,
     ) -> Result<ArchivedHistory, ArchiveError> {
-        let ReadArchivedHistoryRequest { key, before_revision, limit } = request;
-        let last = Revision(before_revision.saturating_sub(1));
+        let last = Revision(request.before_revision.saturating_sub(1));
         if last <= Revision::FIRST {
             return Ok(ArchivedHistory::default());
         }
@@ -65,7 +102,6 @@ impl Archiver {
         // A later base may have earlier history too, so the oldest one is the last resort.
         let earlier = catalog.bases.partition_point(|base| base.info.revision <= last.0);
         let bases = catalog.bases.iter().take(earlier.max(1)).rev().collect();
-        let request = HistoryRequest { key, before_revision, limit, ..HistoryRequest::default() };
         let reading = async {
             let target = RestoreTarget::revision(last.0);
             let restored = archive.restore_first_base(&catalog, bases, target, &workspace, progress).await?;
@@ -80,14 +116,14 @@ async fn search(
     archive: &Archive,
     catalog: &Catalog,
     restored: &Restored,
-    request: HistoryRequest,
+    request: ReadArchivedHistoryRequest,
     workspace: &Workspace,
     progress: &Progress,
 ) -> Result<ArchivedHistory, ArchiveError> {
     let (last, engine) = (Revision(request.before_revision - 1), Arc::clone(&restored.engine));
     let in_base = workspace.run(move |_| {
         let oldest = inspect::oldest_event(&*engine.view(), &request.key)?;
-        let mut search = Search { page: VersionPage::new(&request), request, next: oldest };
+        let mut search = Search { request, found: NewestVersions::default(), next: oldest };
         Ok((search.collect(&*engine)?, search, oldest.main))
     });
     let (mut revision, mut search, oldest) = in_base.await?;
@@ -111,14 +147,42 @@ async fn search(
     let gap =
         (revision < last).then(|| format!("the archive lacks the log from revision {} to {last}", revision.next()));
     let is_oldest_base = catalog.bases.first().is_some_and(|base| base.info.key == restored.base.key);
-    let next = match search.page.oldest_revision().filter(|_| search.page.more) {
+    let next = match search.found.oldest_revision().filter(|_| search.found.more) {
         Some(revision) => revision,
         None if is_oldest_base || oldest <= Revision::FIRST => Revision(0),
         None => oldest,
     };
     Ok(ArchivedHistory {
-        versions: search.page.versions,
+        versions: search.found.versions.into_iter().rev().collect(),
         next_before_revision: next.0,
         warnings: gap.into_iter().collect(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::mvccpb::KeyValue;
+
+    use super::*;
+
+    /// The revisions that stay, and whether some were dropped.
+    fn newest(revisions: impl IntoIterator<Item = i64>, value_bytes: usize, limit: u32) -> (Vec<i64>, bool) {
+        let mut found = NewestVersions::default();
+        for mod_revision in revisions {
+            let kv = KeyValue { mod_revision, value: vec![0; value_bytes].into(), ..KeyValue::default() };
+            found.push(KeyVersion { kv: Some(kv), ..KeyVersion::default() }, limit);
+        }
+        (found.versions.iter().map(|version| revision_of(version).0).collect(), found.more)
+    }
+
+    #[test]
+    fn one_replay_returns_all_small_versions() {
+        assert_eq!(newest(1..50_000, 100, 0), ((1..50_000).collect(), false));
+    }
+
+    #[test]
+    fn oldest_revisions_are_dropped_as_a_whole() {
+        assert_eq!(newest([1, 2, 2, 3, 4], 1, 3), (vec![3, 4], true));
+        assert_eq!(newest([1, 2, 2], RESPONSE_BYTES, 0), (vec![2, 2], true));
+    }
 }

@@ -7,8 +7,10 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use holdfast_base::memory::Reservation;
 use holdfast_base::rt;
+use holdfast_proto::batch;
 use holdfast_proto::metadata::PRIMARY;
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
@@ -63,6 +65,10 @@ impl hyper::service::Service<http::Request<Incoming>> for ConnectionService {
         if let Some(certificate) = &self.info.certificate {
             head.extensions.insert(certificate.clone());
         }
+        let is_batch = head.uri.path() == batch::PATH;
+        if is_batch {
+            head.extensions.insert(self.queue.clone());
+        }
         let call = Arc::new(Call::new(Arc::clone(&self.info.connection), head_bytes(&head)));
         let body = if body.is_end_stream() {
             call.set_under_way();
@@ -78,7 +84,7 @@ impl hyper::service::Service<http::Request<Incoming>> for ConnectionService {
         } else {
             self.handler.handle(http::Request::from_parts(head, body))
         };
-        ResponseFuture { response, timeout, call }
+        ResponseFuture { response, timeout, call, is_batch }
     }
 }
 
@@ -100,12 +106,25 @@ pub fn call_memory(extensions: &http::Extensions) -> Reservation {
     call_of(extensions).map(|call| call.further_memory()).unwrap_or_default()
 }
 
+/// Counts a part of a response that waits in its handler, until the result is dropped. Fails on a closed connection.
+pub fn count_until_sent(extensions: &http::Extensions, data: Bytes) -> Result<Bytes, Status> {
+    match call_of(extensions) {
+        Some(call) => call.count_until_sent(data),
+        None => Ok(data),
+    }
+}
+
 /// Marks a call as active before its body is read. For handlers that wait first, because connections without an active
 /// call may be closed for new ones.
 pub fn set_call_under_way(extensions: &http::Extensions) {
     if let Some(call) = call_of(extensions) {
         call.set_under_way();
     }
+}
+
+/// Starts a task for a batch. It takes turns like the other tasks of its connection.
+pub fn spawn_for_call(extensions: &http::Extensions, task: BoxFuture<'static, ()>) {
+    extensions.get().cloned().unwrap_or_else(RunQueue::for_clients).spawn(task);
 }
 
 pin_project! {
@@ -115,6 +134,7 @@ pin_project! {
         #[pin]
         timeout: Option<rt::Sleep>,
         call: Arc<Call>,
+        is_batch: bool,
     }
 }
 
@@ -134,7 +154,8 @@ impl Future for ResponseFuture {
         };
         this.call.set_under_way();
         drain_if_not_primary(this.call, response.headers());
-        Poll::Ready(Ok(response.map(|body| ResponseBody { body, call: Arc::clone(this.call), has_begun: false })))
+        let (call, is_batch) = (Arc::clone(this.call), *this.is_batch);
+        Poll::Ready(Ok(response.map(|body| ResponseBody { body, call, has_begun: false, is_batch })))
     }
 }
 
@@ -216,6 +237,8 @@ pub struct ResponseBody {
     body: Body,
     call: Arc<Call>,
     has_begun: bool,
+    /// Its calls end soon and cannot be resumed, so it is no stream.
+    is_batch: bool,
 }
 
 impl http_body::Body for ResponseBody {
@@ -228,7 +251,7 @@ impl http_body::Body for ResponseBody {
             ready!(poll_turn(&self.call, context));
         }
         let frame = Pin::new(&mut self.body).poll_frame(context);
-        if frame.is_pending() {
+        if frame.is_pending() && !self.is_batch {
             self.call.set_stream();
         }
         let count = |frame: Frame<Bytes>| match frame.into_data() {

@@ -248,6 +248,14 @@ pub fn call_memory(_extensions: &http::Extensions) -> Reservation {
     Reservation::default()
 }
 
+pub fn count_until_sent(_extensions: &http::Extensions, data: Bytes) -> Result<Bytes, Status> {
+    Ok(data)
+}
+
+pub fn spawn_for_call(_extensions: &http::Extensions, task: BoxFuture<'static, ()>) {
+    rt::spawn(task);
+}
+
 pub struct BoundListener {
     endpoint: Endpoint,
 }

@@ -142,6 +142,33 @@ pub async fn client_copes(trace: Trace) {
     trace.log(format!("{} requests, {} retries, {} hedges", stats.requests, stats.retries, stats.hedges));
 }
 
+/// The same faults, while the calls of many callers travel in batches.
+pub async fn batches_cope(trace: Trace) {
+    const CALLS: usize = 24;
+    let (cluster, is_over) = (start(&trace).await, Cell::new(false));
+    let client = client_of(&cluster, Duration::from_secs(10));
+    let increment_all = async {
+        for version in (1..).take_while(|_| !is_over.get()) {
+            let increment = |key: usize| {
+                let (client, key) = (client.clone(), format!("counter/{key}"));
+                async move {
+                    client.put(key.clone(), "").await.expect("a write");
+                    let read = client.get(key.clone()).await.expect("a read");
+                    assert_eq!((&read.kvs[0].key[..], read.kvs[0].version), (key.as_bytes(), version));
+                }
+            };
+            on_client(&cluster, join_all((0..CALLS).map(increment).collect::<Vec<_>>())).await;
+            sleep(Duration::from_millis(thread_rng().gen_range(0..800))).await;
+        }
+    };
+    let faults = async {
+        sleep(Duration::from_secs(2)).await;
+        degrade(&cluster, &trace).await;
+        is_over.set(true);
+    };
+    futures::join!(increment_all, faults);
+}
+
 /// The members reject nearly all requests, and the retries stay within the budget.
 pub async fn retry_storm(trace: Trace, budget: Budget) {
     const REQUESTS: u32 = 200;
@@ -166,6 +193,11 @@ pub async fn retry_storm(trace: Trace, budget: Budget) {
 #[test]
 fn client_copes_under_many_seeds() {
     under_many_seeds(client_copes);
+}
+
+#[test]
+fn batches_cope_under_many_seeds() {
+    under_many_seeds(batches_cope);
 }
 
 #[test]

@@ -72,6 +72,7 @@ probes! {
     JointMembers "a joint membership was applied"
     // ---- apply ----
     EntriesGrouped "several entries were applied in one write"
+    CallsBatched "several calls of a client travelled together"
     EntryShared "one entry carried several commands"
     CommandRolledBack "a command was rejected after it had written"
     GuardRejected "a guard rejected a write"

@@ -31,7 +31,7 @@ pub use auth_cache::AuthCache;
 pub use builtin_role::BuiltinRole;
 pub use check::{AccessError, Caller, UserIdentity, check, is_permitted, readable_keys, writable_ranges};
 pub use jwt::{Jwt, JwtError, JwtIdentity};
-pub use password::{HASH_COST_DEFAULT, PASSWORD_BYTES_MAX, dummy_hash, hash_password, verify_password};
+pub use password::{HASH_COST_DEFAULT, PASSWORD_BYTES_MAX, PasswordDigest, dummy_hash, hash_password, verify_password};
 pub use permissions::{KeyPermissions, KeySet};
 pub use required_access::{KeyRequest, RequiredAccess, keys_of_guard, required_access, required_access_of_command};
 pub use rows::{

@@ -3,6 +3,9 @@
 //! Slow by design, about 50 ms at the default cost. Use blocking threads, never apply.
 
 use bcrypt::Version;
+use hmac::Mac as _;
+
+use super::token::mac;
 
 /// etcd's default of `--bcrypt-cost`.
 pub const HASH_COST_DEFAULT: u32 = 10;
@@ -19,6 +22,17 @@ pub fn hash_password(password: &str, cost: u32, salt: [u8; 16]) -> Option<String
 pub fn verify_password(password: &str, hash: &[u8]) -> bool {
     let Ok(hash) = std::str::from_utf8(hash) else { return false };
     bcrypt::verify(password, hash).unwrap_or(false)
+}
+
+/// A keyed hash of a password and its stored hash. Without the key, the time of a comparison reveals nothing.
+#[derive(PartialEq, Eq)]
+pub struct PasswordDigest([u8; 32]);
+
+impl PasswordDigest {
+    pub fn new(key: &[u8], password: &str, hash: &[u8]) -> Self {
+        let digest = mac(key, &(hash.len() as u64).to_be_bytes()).chain_update(hash).chain_update(password);
+        Self(digest.finalize().into_bytes().into())
+    }
 }
 
 /// Placeholder for unknown users, so that rejecting them takes as long. A match must not authenticate.

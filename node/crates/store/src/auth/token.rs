@@ -138,7 +138,7 @@ fn parts(text: &str) -> Option<(Vec<u8>, Vec<u8>)> {
     Some((parts.next()??, parts.next()??))
 }
 
-fn mac(secret: &[u8], bytes: &[u8]) -> Hmac<Sha256> {
+pub(super) fn mac(secret: &[u8], bytes: &[u8]) -> Hmac<Sha256> {
     let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("HMAC takes a key of any length");
     mac.update(bytes);
     mac

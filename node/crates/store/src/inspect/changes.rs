@@ -26,18 +26,13 @@ pub struct VersionPage {
 }
 
 impl VersionPage {
-    pub fn new(request: &HistoryRequest) -> Self {
+    fn new(request: &HistoryRequest) -> Self {
         Self { versions: Vec::new(), more: false, budget: PageBudget::new(request.limit), keys_only: request.keys_only }
     }
 
-    /// The revision of the oldest version.
-    pub fn oldest_revision(&self) -> Option<Revision> {
-        self.versions.last().map(revision_of)
-    }
-
     /// Adds the next earlier version, unless the page is full.
-    pub fn push(&mut self, mut version: KeyVersion) -> ControlFlow<()> {
-        self.more |= self.budget.is_used_up() && self.oldest_revision() != Some(revision_of(&version));
+    fn push(&mut self, mut version: KeyVersion) -> ControlFlow<()> {
+        self.more |= self.budget.is_used_up() && self.versions.last().map(revision_of) != Some(revision_of(&version));
         if self.more {
             return ControlFlow::Break(());
         }
@@ -50,13 +45,13 @@ impl VersionPage {
     }
 
     /// Adds the events of a key, compacted or not.
-    pub fn read(&mut self, view: &dyn View, key: &[u8], revs: Range<EventRevision>) -> Result<(), ReadError> {
+    fn read(&mut self, view: &dyn View, key: &[u8], revs: Range<EventRevision>) -> Result<(), ReadError> {
         let mut push = |_: &[u8], row: VersionRow| Ok(self.push(versions::read(view, row.meta.mod_rev)?));
         versions::scan_key(view, key, revs, Order::NewestFirst, &mut push)
     }
 }
 
-fn revision_of(version: &KeyVersion) -> Revision {
+pub fn revision_of(version: &KeyVersion) -> Revision {
     Revision(version.kv.as_ref().map_or(0, |kv| kv.mod_revision))
 }
 

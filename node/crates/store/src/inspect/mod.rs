@@ -29,7 +29,7 @@ use crate::auth::KeySet;
 use crate::mvcc::{EventRevision, ReadError, versions};
 use crate::storage::View;
 
-pub use changes::{VersionPage, diff, history, oldest_event};
+pub use changes::{VersionPage, diff, history, oldest_event, revision_of};
 pub use list::list;
 pub use locks::{leases, locks};
 pub use tree::{HeavyPrefixes, PrefixTree};

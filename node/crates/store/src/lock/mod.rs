@@ -7,10 +7,12 @@
 //!
 //! - `key.rs` derives the keys from a name and a lease, as etcd's clients do.
 //! - `queue.rs` finds the holder and a waiter's predecessor in a state.
+//! - `requests.rs` recognizes the steps of locks that client libraries build themselves.
 //! - `state/txn/fencing.rs` rejects writes whose token (the holder's create revision) is outdated.
 //! - `requests/locks.rs` waits for the predecessor's deletion; `api/etcd/recipes/` serves Lock and Election.
 
 pub mod key;
 mod queue;
+pub mod requests;
 
 pub use queue::{QueuePosition, QueuedKey, holder, position};

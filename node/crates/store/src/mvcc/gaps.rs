@@ -4,13 +4,11 @@
 //! each of a transaction's overlapping deletions and ranges would pass over all of them again.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::ops::Bound;
 
 use bytes::Bytes;
 use holdfast_base::types::{KeyRange, key_after};
 
-use crate::storage::{Column, EngineError, Scan, ScanStep, View};
+use crate::storage::{Column, EngineError, Gaps, Scan, ScanStep, View};
 
 /// The first scans record nothing, because most commands have no more.
 const PLAIN_SCANS: usize = 2;
@@ -22,8 +20,7 @@ const RECORDED_KEY_BYTES_MAX: usize = if cfg!(test) { 2 } else { 1024 };
 /// Ranges without live keys. The writer must report each key that it creates.
 #[derive(Debug, Default)]
 pub struct KeyGaps {
-    /// The end of each by its start; `None` is after the last key. They neither overlap nor touch.
-    ends: RefCell<BTreeMap<Bytes, Option<Bytes>>>,
+    known: RefCell<Gaps>,
     scans: Cell<usize>,
 }
 
@@ -40,44 +37,12 @@ impl KeyGaps {
     }
 
     pub fn record_put(&self, key: &[u8]) {
-        let Some((start, end)) = self.gap_at(key) else { return };
-        self.ends.borrow_mut().remove(&start);
-        self.insert(start, Some(Bytes::copy_from_slice(key)));
-        self.insert(key_after(key), end);
+        self.known.borrow_mut().record_put(key, 0);
     }
 
-    fn gap_at(&self, key: &[u8]) -> Option<(Bytes, Option<Bytes>)> {
-        let ends = self.ends.borrow();
-        let (start, end) = ends.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
-        is_before(key, end.as_deref()).then(|| (start.clone(), end.clone()))
+    fn insert(&self, start: Bytes, end: Option<Bytes>) {
+        self.known.borrow_mut().insert(start, end, 0);
     }
-
-    fn insert(&self, mut start: Bytes, mut end: Option<Bytes>) {
-        if !is_before(&start, end.as_deref()) {
-            return;
-        }
-        let mut ends = self.ends.borrow_mut();
-        loop {
-            let last =
-                ends.range((Bound::Unbounded, end.clone().map_or(Bound::Unbounded, Bound::Included))).next_back();
-            let touching = last.filter(|(_, other_end)| other_end.as_ref().is_none_or(|other_end| *other_end >= start));
-            let Some(other_start) = touching.map(|(other_start, _)| other_start.clone()) else { break };
-            end = end.zip(ends.remove(&other_start).flatten()).map(|(own, other)| own.max(other));
-            start = start.min(other_start);
-        }
-        ends.insert(start, end);
-    }
-
-    /// The first part of a range that is in no gap.
-    fn first_unknown(&self, from: Bytes, to: Option<&[u8]>) -> Option<(Bytes, Option<Bytes>)> {
-        let from = self.gap_at(&from).map_or(Some(from), |(_, end)| end).filter(|from| is_before(from, to))?;
-        let next_gap = self.ends.borrow().range(from.clone()..).next().map(|(start, _)| start.clone());
-        Some((from, next_gap.filter(|start| is_before(start, to)).or_else(|| to.map(Bytes::copy_from_slice))))
-    }
-}
-
-fn is_before(key: &[u8], end: Option<&[u8]>) -> bool {
-    end.is_none_or(|end| key < end)
 }
 
 struct SkippingView<'a> {
@@ -103,7 +68,7 @@ impl View for SkippingView<'_> {
         gaps.scans.set(gaps.scans.get() + 1);
         let mut keys_to_record = if gaps.scans.get() > PLAIN_SCANS { RECORDED_KEYS_MAX } else { 0 };
         let mut next = Some(Bytes::copy_from_slice(scan.from));
-        while let Some((from, to)) = next.and_then(|next| gaps.first_unknown(next, scan.to)) {
+        while let Some((from, to)) = next.and_then(|next| gaps.known.borrow().first_unknown(next, scan.to)) {
             let mut gap_start = (keys_to_record > 0).then(|| from.clone());
             next = to.clone();
             self.view.seek_scan(column, Scan { from: &from, to: to.as_deref(), ..scan }, &mut |key, row| {

@@ -54,7 +54,7 @@ pub use integrity::salvage::{Version, VersionPage};
 pub use overlay::Overlay;
 pub use read::counts::{KeyTotal, RangeCounts, Split};
 pub use read::pages::PageCounts;
-pub use read::range::{RangeLimits, range, range_up_to};
+pub use read::range::{RangeLimits, keys_needed, range, range_at, range_up_to, range_with};
 pub use read::range_chunks::RangeChunks;
 pub use read::scan::{AsOf, key_meta, list_keys, scan_keys};
 pub(crate) use revision_bounds::REVISIONS;

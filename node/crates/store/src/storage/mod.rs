@@ -28,6 +28,7 @@ mod conformance;
 mod counted_view;
 mod engine;
 mod format;
+mod gaps;
 mod memory;
 pub(crate) mod merged_scan;
 mod non_blocking_view;
@@ -46,6 +47,7 @@ pub use engine::{
     try_seek_scan,
 };
 pub use format::{ROW as FORMAT_ROW, feature_level, feature_level_row};
+pub(crate) use gaps::Gaps;
 pub use memory::{MemoryEngineFactory, empty_engine};
 pub use merged_scan::{RowChange, RowChangeCursor, merged_scan};
 pub use non_blocking_view::NonBlockingView;

@@ -2,6 +2,10 @@
 //!
 //! A notice with revision R guarantees that all events up to R were sent. So it is built last in a step, for the
 //! revision published before any queue was read.
+//!
+//! A consistent read from the cache of Kubernetes' API server waits until its watch has reached a revision. The API
+//! server requests progress at once, but then only every 100 ms. So for a while after a request, a stream gets a notice
+//! for each new revision, at a limited rate. All its watchers must have `progress_notify`: other clients expect none.
 
 use std::time::Duration;
 
@@ -11,6 +15,26 @@ use super::response::{ResponseBuffer, progress};
 use super::stream::{ProgressRequest, WatchStream, Watcher};
 use super::stream_queues::StreamProgress;
 use super::watch_id::WatchId;
+
+/// How long a stream gets further notices after a request. Longer than the API server's pause.
+const FOLLOW_TIME: Duration = Duration::from_millis(250);
+/// The least time between two of those.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(4);
+
+/// The notices that follow a request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FollowingNotices {
+    until: Duration,
+    next_at: Duration,
+    /// Published at the last notice.
+    revision: Revision,
+}
+
+impl FollowingNotices {
+    pub(super) fn after_request(published: Revision, now: Duration) -> Self {
+        Self { until: now + FOLLOW_TIME, next_at: now + FOLLOW_INTERVAL, revision: published }
+    }
+}
 
 impl Watcher {
     /// Restarts the progress interval.
@@ -29,6 +53,7 @@ impl WatchStream {
         now: Duration,
         out: &mut ResponseBuffer,
     ) -> Option<Duration> {
+        let follow_at = self.follow_request(published, now);
         self.answer_request(published, out);
         while let Some((when, id)) = self.due.first().copied()
             && when <= now
@@ -37,7 +62,24 @@ impl WatchStream {
             self.due.pop_first();
             self.notify(id, published, now, out);
         }
-        self.due.first().map(|(when, _)| *when)
+        self.due.first().map(|(when, _)| *when).into_iter().chain(follow_at).min()
+    }
+
+    /// Repeats the last request if there is a new revision. Returns when the rate allows that, if it does not yet.
+    fn follow_request(&mut self, published: Revision, now: Duration) -> Option<Duration> {
+        let all_want_notices = self.due.len() == self.watchers.len();
+        self.following.take_if(|following| following.until <= now || !all_want_notices);
+        let following = self.following.filter(|_| self.progress_request.is_none())?;
+        if published <= following.revision {
+            self.wake_at(following.revision.next());
+            return None;
+        }
+        if now < following.next_at {
+            return Some(following.next_at);
+        }
+        self.following = Some(FollowingNotices { next_at: now + FOLLOW_INTERVAL, revision: published, ..following });
+        self.progress_request = Some(ProgressRequest { earliest: published, latest: published });
+        None
     }
 
     /// Answers a progress request once all watchers have received everything published at the request. One that starts

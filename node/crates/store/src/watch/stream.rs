@@ -13,6 +13,7 @@ use holdfast_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchRespon
 use super::filter::{WatchFilter, watched_range};
 use super::hub::{StreamId, WatchHub};
 use super::index::Subscription;
+use super::progress::FollowingNotices;
 use super::response::{self, FragmentLimit, PrevKvOption};
 use super::shared_history::SharedHistory;
 use super::state_source::StateSource;
@@ -96,6 +97,7 @@ pub struct WatchStream {
     /// When to check which watcher for a notice. May be early, never late.
     pub(super) due: BTreeSet<(Duration, WatchId)>,
     pub(super) progress_request: Option<ProgressRequest>,
+    pub(super) following: Option<FollowingNotices>,
     /// The highest revision sent in a header.
     pub(super) newest_sent: Revision,
     /// When the hub wakes this stream even without events.
@@ -151,6 +153,7 @@ impl WatchStream {
             history: None,
             due: BTreeSet::new(),
             progress_request: None,
+            following: None,
             newest_sent: Revision::FIRST,
             wakeup_revision: None,
             id,
@@ -187,6 +190,7 @@ impl WatchStream {
             }
             Some(RequestUnion::ProgressRequest(_)) => {
                 self.request_progress();
+                self.following = Some(FollowingNotices::after_request(self.hub.published(), now));
                 Ok(None)
             }
             None => Ok(None),

@@ -62,9 +62,9 @@ pub struct HashPass {
 
 #[derive(Debug)]
 struct PendingRow {
-    row_key: Vec<u8>,
     row: VersionRow,
-    /// The encoded row without the size of the value, so that the hash does not depend on the feature level.
+    /// The key of the row, and the row without the size of the value, so that the hash does not depend on the feature
+    /// level.
     bytes: Vec<u8>,
 }
 
@@ -89,7 +89,7 @@ impl HashPass {
             *self = Self::begin_over(self.scope, view, self.requested)?;
         }
         if let Some(pending) = &self.pending
-            && is_collected(view, &pending.row_key, &pending.row, self.compacted)?
+            && is_collected(view, pending.row_key(), &pending.row, self.compacted)?
         {
             self.pending = None;
         }
@@ -116,36 +116,42 @@ impl HashPass {
         if row.meta.mod_rev.main > self.at {
             return Ok(());
         }
-        let row = PendingRow { row_key: row_key.to_owned(), row, bytes: bytes[..VersionRow::BASIC_BYTES].to_owned() };
-        if row.encoded_key().is_empty() {
+        let encoded_key = encoded_key(row_key);
+        if encoded_key.is_empty() {
             return Err(corrupt_row(Column::Versions, row_key).into());
         }
-        self.hash_pending(Some(&row));
-        self.pending = Some(row);
+        let mut buffer = self.hash_pending(Some((encoded_key, row.meta.mod_rev.main)));
+        buffer.clear();
+        buffer.extend_from_slice(row_key);
+        buffer.extend_from_slice(&bytes[..VersionRow::BASIC_BYTES]);
+        self.pending = Some(PendingRow { row, bytes: buffer });
         Ok(())
     }
 
-    /// Hashes the pending row, if it is in the scope.
-    fn hash_pending(&mut self, successor: Option<&PendingRow>) {
-        let Some(row) = self.pending.take() else { return };
-        let replaced_at =
-            successor.filter(|next| next.encoded_key() == row.encoded_key()).map(|next| next.row.meta.mod_rev.main);
+    /// Hashes the pending row, if it is in the scope. `next` has the key and the revision of the row after it. Returns
+    /// its buffer.
+    fn hash_pending(&mut self, next: Option<(&[u8], Revision)>) -> Vec<u8> {
+        let Some(row) = self.pending.take() else { return Vec::new() };
+        let replaced_at = next.filter(|(key, _)| *key == encoded_key(row.row_key())).map(|(_, revision)| revision);
         let is_skipped = match self.scope {
             HashScope::History => is_compacted(&row.row, replaced_at, self.compacted),
             HashScope::Keys => replaced_at.is_some() || row.row.kind == EventKind::Delete,
         };
-        if is_skipped {
-            return;
+        if !is_skipped {
+            self.hasher.update(&row.bytes);
         }
-        self.hasher.update(&row.row_key);
-        self.hasher.update(&row.bytes);
+        row.bytes
     }
 }
 
 impl PendingRow {
-    fn encoded_key(&self) -> &[u8] {
-        &self.row_key[..self.row_key.len() - EventRevision::BYTES]
+    fn row_key(&self) -> &[u8] {
+        &self.bytes[..self.bytes.len() - VersionRow::BASIC_BYTES]
     }
+}
+
+fn encoded_key(row_key: &[u8]) -> &[u8] {
+    &row_key[..row_key.len() - EventRevision::BYTES]
 }
 
 /// Whether a compaction removes this row. `replaced_at` is the revision of the key's next event.

@@ -16,7 +16,7 @@
 //! state is one due segment. So this is only a cache: it is not stored, and apply never reads it.
 //!
 //! Every response to `Range` has the count of the whole range, and Holdfast has no index of all keys in memory, as etcd
-//! has. Transactions do not use the counts, because their results and limits must be the same on all members.
+//! has. Transactions use the counts only outside of apply, whose limits must be the same on all members.
 
 use std::collections::VecDeque;
 use std::ops::{AddAssign, ControlFlow, SubAssign};
@@ -184,16 +184,16 @@ impl RangeCounts {
     /// The number of keys that a scan would visit. `view` must show committed revisions only.
     pub fn count(&self, view: &dyn View, keys: &KeyRange, at: AsOf) -> Result<i64, EngineError> {
         let bounds = RevisionBounds::load(view)?;
-        let revision = match at {
-            AsOf::Newest => bounds.revision,
-            AsOf::Revision(revision) => revision,
-            AsOf::Before(_) => return count_by_scan(view, keys, at),
+        let before = match at {
+            AsOf::Newest => EventRevision::start_of(bounds.revision.next()),
+            AsOf::Revision(revision) => EventRevision::start_of(revision.next()),
+            AsOf::Before(event) => event,
         };
-        let inner = self.0.read().sum_inside(keys, revision);
+        let inner = self.0.read().sum_inside(keys, Revision(before.main.0 - 1));
         // History has only the events between these bounds.
         let inner = inner.filter(|(_, _, known)| (bounds.oldest()..=bounds.revision).contains(known));
         let Some((inner, sum, known)) = inner else { return count_by_scan(view, keys, at) };
-        let Some(added) = keys_added_between(view, &inner, known, revision, sum)? else {
+        let Some(added) = keys_added_between(view, &inner, EventRevision::start_of(known.next()), before, sum)? else {
             return count_by_scan(view, keys, at);
         };
         sometimes!(RangeCountedBySegments);
@@ -340,19 +340,19 @@ pub(super) fn count_by_scan(view: &dyn View, keys: &KeyRange, at: AsOf) -> Resul
     Ok(count)
 }
 
-/// How many more keys the range has at `to` than at `from`, which may be the later one. `None` if that costs more than
-/// a scan of `cost_max` keys.
+/// How many more keys the range has before the event `to` than before `from`, which may be the later one. `None` if
+/// that costs more than a scan of `cost_max` keys.
 fn keys_added_between(
     view: &dyn View,
     keys: &KeyRange,
-    from: Revision,
-    to: Revision,
+    from: EventRevision,
+    to: EventRevision,
     cost_max: i64,
 ) -> Result<Option<i64>, EngineError> {
     if from == to {
         return Ok(Some(0));
     }
-    let [first, end] = [from.min(to), from.max(to)].map(|revision| EventRevision::start_of(revision.next()).encode());
+    let [first, end] = [from.min(to), from.max(to)].map(|event| event.encode());
     let (mut added, mut cost) = (0, 0);
     let scan = Scan { from: &first, to: Some(&end), backwards: false };
     try_scan::<EngineError>(view, Column::History, scan, &mut |rev_key, row| {

@@ -12,7 +12,7 @@ use holdfast_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use parking_lot::Mutex;
 
 use super::counts::RangeCounts;
-use super::range::range_counted_by;
+use super::range::{range_counted_by, range_with};
 use super::select::KeySelector;
 use crate::mvcc::error::ReadError;
 use crate::storage::View;
@@ -48,7 +48,7 @@ impl PageCounts {
     ) -> Result<RangeResponse, ReadError> {
         let is_page = KeySelector::new(request).is_page();
         if !is_page || request.key.len() + request.range_end.len() > BOUNDS_BYTES_MAX {
-            return range_counted_by(view, request, |rest, at| counts.count(view, rest, at));
+            return range_with(view, counts, request);
         }
         let response = range_counted_by(view, request, |rest, at| match self.nearest_before(state_id, request) {
             Some(earlier) => {

@@ -9,7 +9,7 @@ use holdfast_proto::etcdserverpb::range_request::SortTarget;
 use holdfast_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use holdfast_proto::mvccpb;
 
-use super::counts::count_by_scan;
+use super::counts::{RangeCounts, count_by_scan};
 use super::scan::{AsOf, scan_keys};
 use super::select::{KeySelector, SelectedKeys};
 use crate::mvcc::error::ReadError;
@@ -28,6 +28,11 @@ pub fn range(view: &dyn View, request: &RangeRequest) -> Result<RangeResponse, R
     range_counted_by(view, request, |rest, at| count_by_scan(view, rest, at))
 }
 
+/// The same response, without a visit to the keys that it only counts. `view` must show committed revisions only.
+pub fn range_with(view: &dyn View, counts: &RangeCounts, request: &RangeRequest) -> Result<RangeResponse, ReadError> {
+    range_counted_by(view, request, |rest, at| counts.count(view, rest, at))
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct RangeLimits {
     /// Of the returned keys and values.
@@ -36,7 +41,8 @@ pub struct RangeLimits {
     pub keys_max: i64,
 }
 
-/// For transactions: reads at `at`, and sets no header. `None` beyond the limits. Keeps little more than they allow.
+/// For transactions in apply: reads at `at`, and sets no header. `None` beyond the limits. Keeps little more than they
+/// allow.
 pub fn range_up_to(
     view: &dyn View,
     at: AsOf,
@@ -73,6 +79,26 @@ pub(super) fn range_counted_by(
 ) -> Result<RangeResponse, ReadError> {
     let bounds = RevisionBounds::load(view)?;
     let at = bounds.resolve(Revision(request.revision))?;
+    let header = Some(ResponseHeader { revision: bounds.revision.0, ..Default::default() });
+    Ok(RangeResponse { header, ..read_at(view, at, request, count)? })
+}
+
+/// For transactions outside of apply: reads at `at`, and sets no header. `view` must show committed revisions only.
+pub fn range_at(
+    view: &dyn View,
+    at: AsOf,
+    request: &RangeRequest,
+    counts: &RangeCounts,
+) -> Result<RangeResponse, ReadError> {
+    read_at(view, at, request, |rest, at| counts.count(view, rest, at))
+}
+
+fn read_at(
+    view: &dyn View,
+    at: AsOf,
+    request: &RangeRequest,
+    count: impl FnOnce(&KeyRange, AsOf) -> Result<i64, EngineError>,
+) -> Result<RangeResponse, ReadError> {
     let (mut selector, mut rest) = (KeySelector::new(request), None);
     let keys = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
     scan_keys::<ReadError>(view, &keys, at, &mut |key, meta| {
@@ -88,8 +114,12 @@ pub(super) fn range_counted_by(
         read_values(view, &mut selected.keys)?;
     }
     let kvs = selected.keys.into_iter().map(|candidate| answer(view, request, candidate)).collect::<Result<_, _>>()?;
-    let header = Some(ResponseHeader { revision: bounds.revision.0, ..Default::default() });
-    Ok(RangeResponse { header, kvs, more: selected.more, count: selected.count as i64 })
+    Ok(RangeResponse { header: None, kvs, more: selected.more, count: selected.count as i64 })
+}
+
+/// How many of its first keys a range needs for all of its response but the count. `None` if it may need all.
+pub fn keys_needed(request: &RangeRequest) -> Option<i64> {
+    if request.count_only { Some(0) } else { KeySelector::new(request).is_page().then_some(request.limit) }
 }
 
 /// The first `keys_max` keys in the range of a request.

@@ -1,14 +1,16 @@
 //! Counts by segments equal those of a plain scan, and cost far less.
 
+use std::sync::Arc;
+
 use holdfast_base::types::{KeyRange, Revision};
-use holdfast_proto::etcdserverpb::RangeRequest;
+use holdfast_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::{CountingView, write};
 use crate::mvcc::{
-    AsOf, KeyTotal, Overlay, PageCounts, RangeChunks, RangeCounts, RevisionBounds, RevisionEvents, Split, history,
-    list_keys, range,
+    AsOf, EventRevision, KeyTotal, Overlay, PageCounts, RangeChunks, RangeCounts, RevisionBounds, RevisionEvents,
+    Split, history, list_keys, range, range_at,
 };
 use crate::storage::{Engine, View, empty_engine};
 
@@ -52,6 +54,11 @@ fn check_random_range(rng: &mut StdRng, counts: &RangeCounts, view: &dyn View) {
     assert_eq!(expected.count, all.kvs.len() as i64, "{request:?}");
     assert_eq!(PageCounts::default().range(view, 0, counts, &request).unwrap(), expected, "{request:?}");
     assert_eq!(RangeChunks::new(request.clone()).next(view, counts).unwrap().count, expected.count, "{request:?}");
+    if request.revision < bounds.revision.0 {
+        let inside = AsOf::Before(EventRevision { main: Revision(request.revision + 1), sub: rng.random_range(0..4) });
+        let read = |counts| range_at(view, inside, &request, counts).unwrap();
+        assert_eq!(read(counts), read(&RangeCounts::default()), "{request:?} at {inside:?}");
+    }
 }
 
 /// Each round has a view before and one after some writes. The counts may be ahead of either, or behind.
@@ -95,7 +102,7 @@ fn counts_match_a_scan_at_any_revision_and_any_moment_of_apply() {
 
 #[test]
 fn count_reads_few_rows_also_at_old_revisions_and_after_deletions() {
-    let (engine, counts) = (empty_engine(), RangeCounts::default());
+    let (engine, counts) = (empty_engine(), Arc::new(RangeCounts::default()));
     let view = Engine::view(&*engine);
     let mut state = Overlay::new(&*view);
     split_all(&counts, &state);
@@ -118,6 +125,12 @@ fn count_reads_few_rows_also_at_old_revisions_and_after_deletions() {
     assert!(rows_for(&state, AsOf::Revision(full), 801) < 10, "from the log");
     (303..350).for_each(|number| _ = apply(&mut state, number, None));
     assert!(rows_for(&state, AsOf::Revision(full), 801) < 60, "from History");
+    let page = RangeRequest { key: "100".into(), range_end: "901".into(), limit: 1, ..RangeRequest::default() };
+    let success = vec![RequestOp { request: Some(request_op::Request::RequestRange(page)) }];
+    let page = TxnRequest { success, ..TxnRequest::default() };
+    let counted = CountingView::new(&state);
+    crate::state::read_txn(&counted, Arc::clone(&counts), &page).unwrap();
+    assert!(counted.rows.get() < 20, "in a transaction");
     (350..1000).chain(0..300).for_each(|number| _ = apply(&mut state, number, None));
     assert_eq!((counts.total(), counts.segment_count()), (Some(KeyTotal::default()), 1));
 }

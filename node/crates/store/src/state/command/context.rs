@@ -209,8 +209,7 @@ impl<'s, 'v> CommandContext<'s, 'v> {
         // Each key between two gaps costs a new scan, so only apply skips: it limits the keys.
         let skipping = self.gaps.skipping(self.overlay);
         let view: &dyn View = if self.reads.is_in_apply() && at == AsOf::Newest { &skipping } else { self.overlay };
-        let read = |limits| mvcc::range_up_to(view, at, request, limits);
-        if let Some(response) = self.reads.read_range(request, read)? {
+        if let Some(response) = self.reads.read_range(view, at, request)? {
             return Ok(RangeResponse { header: self.header(), ..response });
         }
         self.reads.defer_or_omit(|| DeferredRange {

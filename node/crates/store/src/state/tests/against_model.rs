@@ -99,8 +99,11 @@ impl Pair {
     /// Later writes and GC must not change what a range of an earlier transaction returns.
     fn read_deferred_again(&self) {
         for (txn, expected) in &self.deferred {
-            assert_eq!(&Answer::Txn(read_deferred(&*self.engine_without_gc.view(), txn).unwrap()), expected);
-            match read_deferred(&*self.engine.view(), txn) {
+            assert_eq!(
+                &Answer::Txn(read_deferred(&*self.engine_without_gc.view(), Default::default(), txn).unwrap()),
+                expected
+            );
+            match read_deferred(&*self.engine.view(), Default::default(), txn) {
                 Err(ReadTxnError::Read(ReadError::Compacted { .. })) => {}
                 read => assert_eq!(&Answer::Txn(read.unwrap()), expected, "seed {}: {txn:?}", self.seed),
             }

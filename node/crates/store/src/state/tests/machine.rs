@@ -181,8 +181,8 @@ fn ranges_of_a_transaction_share_a_limit() {
     engine.write(first.batch).unwrap();
     let view = engine.view();
     let reading = |ranges: usize| super::parse::txn_of(&format!("txn then {}", vec!["get a"; ranges].join("; ")));
-    assert_eq!(state::read_txn(&*view, &reading(4)).unwrap().responses.len(), 4);
-    assert!(matches!(state::read_txn(&*view, &reading(5)), Err(ReadTxnError::TooLarge)));
+    assert_eq!(state::read_txn(&*view, Default::default(), &reading(4)).unwrap().responses.len(), 4);
+    assert!(matches!(state::read_txn(&*view, Default::default(), &reading(5)), Err(ReadTxnError::TooLarge)));
 
     let writing = |ranges: usize| {
         let mut txn = reading(ranges);
@@ -193,7 +193,7 @@ fn ranges_of_a_transaction_share_a_limit() {
     let applied = StateMachine::default().apply(&*view, &[entry(1, 2, commands(0, batch))]).unwrap();
     drop(view);
     engine.write(applied.batch).unwrap();
-    let is_answered = |outcome| state::read_deferred(&*engine.view(), deferred(outcome)).is_ok();
+    let is_answered = |outcome| state::read_deferred(&*engine.view(), Default::default(), deferred(outcome)).is_ok();
     assert_eq!(applied.outcomes[0].iter().map(is_answered).collect::<Vec<_>>(), [false, true, true]);
     assert_eq!(applied.events.len(), 3, "all are executed, as on the other members");
 }
@@ -221,7 +221,7 @@ fn deferred_range_sees_only_the_writes_before_it() {
     let (txn, revision) = (deferred(&outcome), member.revision());
     assert_eq!(txn.ranges.len(), 4);
     member.apply(command::txn(super::parse::txn_of("txn then del k..l")));
-    let read = |member: &Member| state::read_deferred(&*member.engine.view(), txn);
+    let read = |member: &Member| state::read_deferred(&*member.engine.view(), Default::default(), txn);
     let shown = super::show::txn(&read(&member).unwrap(), "");
     let counts: Vec<_> = shown.lines().filter_map(|line| Some(line.split_once("count ")?.1)).collect();
     assert_eq!(counts, ["1", "400", "399", "398", "399"]);
@@ -239,10 +239,10 @@ fn only_read_only_transactions_bypass_the_log() {
     let engine = empty_engine();
     let view = engine.view();
     let writing = super::parse::txn_of("txn then put a 1");
-    assert!(matches!(state::read_txn(&*view, &writing), Err(ReadTxnError::NotReadOnly)));
+    assert!(matches!(state::read_txn(&*view, Default::default(), &writing), Err(ReadTxnError::NotReadOnly)));
     let reading = super::parse::txn_of("txn if version(a)=0 then { then get a }");
-    let answer = state::read_txn(&*view, &reading).unwrap();
+    let answer = state::read_txn(&*view, Default::default(), &reading).unwrap();
     assert_eq!(super::show::txn(&answer, ""), "rev 1, succeeded\n  txn: no rev, succeeded\n    get: rev 1, count 0\n");
     let future = super::parse::txn_of("txn then get a rev=5");
-    assert!(matches!(state::read_txn(&*view, &future), Err(ReadTxnError::Read(_))));
+    assert!(matches!(state::read_txn(&*view, Default::default(), &future), Err(ReadTxnError::Read(_))));
 }

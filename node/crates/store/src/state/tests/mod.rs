@@ -47,5 +47,5 @@ pub(crate) fn rows(view: &dyn View, column: Column) -> Vec<(Bytes, Bytes)> {
 /// The outcome with its deferred ranges.
 fn completed(view: &dyn View, outcome: &Outcome) -> Outcome {
     let Some(Answer::DeferredTxn(txn)) = &outcome.result else { return outcome.clone() };
-    Outcome { result: Some(Answer::Txn(super::read_deferred(view, txn).unwrap())), ..*outcome }
+    Outcome { result: Some(Answer::Txn(super::read_deferred(view, Default::default(), txn).unwrap())), ..*outcome }
 }

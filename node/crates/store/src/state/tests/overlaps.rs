@@ -92,7 +92,7 @@ fn compares_have_the_same_results_together_as_alone() {
         member.apply(command::txn(rng.txn(member.revision(), 0)));
         let compares = |_| TxnRequest { compare: rng.txn(member.revision(), 0).compare, ..TxnRequest::default() };
         let txns: Vec<_> = (0..100).map(compares).collect();
-        let responses = |txns| read_txn(&*member.engine.view(), &nesting(txns)).unwrap().responses;
+        let responses = |txns| read_txn(&*member.engine.view(), Default::default(), &nesting(txns)).unwrap().responses;
         assert_eq!(responses(&txns), txns.chunks(1).flat_map(responses).collect::<Vec<_>>());
     }
 }

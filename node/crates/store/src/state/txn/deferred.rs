@@ -3,19 +3,25 @@
 //! History orders the events inside a revision. So a later view still shows what each range would have seen in apply:
 //! the revision before the transaction, and the writes of the operations before the range.
 
+use std::sync::Arc;
+
 use holdfast_base::types::Revision;
 use holdfast_proto::etcdserverpb::response_op::Response;
 use holdfast_proto::etcdserverpb::{RangeResponse, ResponseHeader, TxnResponse};
 use holdfast_proto::log::{DeferredRange, DeferredTxn};
 
 use super::read_budget::ReadBudget;
-use crate::mvcc::{self, AsOf, EventRevision, ReadError, RevisionBounds};
+use crate::mvcc::{self, AsOf, EventRevision, RangeCounts, ReadError, RevisionBounds};
 use crate::state::ReadTxnError;
 use crate::storage::View;
 
 /// The whole response. Fails if `view` lacks the transaction, or GC has deleted rows that it reads.
-pub fn read_deferred(view: &dyn View, txn: &DeferredTxn) -> Result<TxnResponse, ReadTxnError> {
-    let reads = ReadBudget::outside_apply();
+pub fn read_deferred(
+    view: &dyn View,
+    counts: Arc<RangeCounts>,
+    txn: &DeferredTxn,
+) -> Result<TxnResponse, ReadTxnError> {
+    let reads = ReadBudget::outside_apply(counts);
     let read = |range| read_range(view, &reads, range)?.ok_or(ReadTxnError::TooLarge);
     let mut ranges = txn.ranges.iter().map(read).collect::<Result<_, _>>()?;
     let mut response = txn.response.clone().unwrap_or_default();
@@ -37,7 +43,7 @@ fn read_range(view: &dyn View, reads: &ReadBudget, range: &DeferredRange) -> Res
         AsOf::Before(EventRevision { main: base.next(), sub: range.earlier_events })
     };
     let header = Some(ResponseHeader { revision: newest.0, ..Default::default() });
-    let response = reads.read_range(&request, |limits| mvcc::range_up_to(view, at, &request, limits))?;
+    let response = reads.read_range(view, at, &request)?;
     Ok(response.map(|response| RangeResponse { header, ..response }))
 }
 

@@ -13,6 +13,8 @@ pub(super) mod deferred;
 pub(super) mod fencing;
 pub(super) mod read_budget;
 
+use std::sync::Arc;
+
 use compare::CompareResults;
 use holdfast_base::env::mutant_active;
 use holdfast_proto::etcdserverpb::request_op::Request as Op;
@@ -25,7 +27,7 @@ use read_budget::ReadBudget;
 use super::command;
 use super::command::context::CommandContext;
 use super::command::error::CommandError;
-use crate::mvcc::{Overlay, ReadError, RevisionBounds};
+use crate::mvcc::{Overlay, RangeCounts, ReadError, RevisionBounds};
 use crate::storage::View;
 
 /// The selected branches.
@@ -127,12 +129,12 @@ pub enum ReadTxnError {
 }
 
 /// Without the log. See [`super::validate::is_read_only`].
-pub fn read_txn(view: &dyn View, request: &TxnRequest) -> Result<TxnResponse, ReadTxnError> {
+pub fn read_txn(view: &dyn View, counts: Arc<RangeCounts>, request: &TxnRequest) -> Result<TxnResponse, ReadTxnError> {
     if !super::validate::is_read_only(request) {
         return Err(ReadTxnError::NotReadOnly);
     }
     let bounds = RevisionBounds::load(view).map_err(ReadError::from)?;
-    let (mut overlay, reads) = (Overlay::new(view), ReadBudget::outside_apply());
+    let (mut overlay, reads) = (Overlay::new(view), ReadBudget::outside_apply(counts));
     let response = run(&mut CommandContext::new(&mut overlay, bounds, &reads, None), request, &[]);
     if !reads.is_complete() {
         return Err(ReadTxnError::TooLarge);

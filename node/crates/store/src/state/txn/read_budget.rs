@@ -4,14 +4,16 @@
 //! limit is memory: ranges may overlap, so a request of a kilobyte could return the whole state a hundred times.
 
 use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 
 use holdfast_proto::etcdserverpb::range_request::SortTarget;
 use holdfast_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use holdfast_proto::log::DeferredRange;
 use holdfast_proto::mvccpb::KeyValue;
 
-use crate::mvcc::RangeLimits;
+use crate::mvcc::{self, AsOf, RangeCounts, RangeLimits, ReadError};
 use crate::state::idempotency::OUTCOME_BYTES_MAX;
+use crate::storage::View;
 
 /// For the responses of one engine write, or one response outside of apply. There, a range is read whole if the earlier
 /// ones took less. So a single range may return everything, as it may outside of a transaction.
@@ -20,6 +22,8 @@ const READ_BYTES_MAX: usize = if cfg!(test) { 1024 * 1024 } else { 256 * 1024 * 
 const SMALL_RESPONSE_BYTES_MAX: usize = READ_BYTES_MAX / 128;
 /// Keys in the ranges of one command that apply passes over. Decides what members store, so it must not change.
 const APPLY_KEYS_MAX: i64 = if cfg!(test) { 3 } else { 10_000 };
+/// Keys that apply passes over only to count them. A deferred range counts more of them faster.
+const COUNTED_KEYS_MAX: i64 = 512;
 
 /// What the response of a command is for. If for nothing, what only the response needs is not read.
 #[derive(Clone, Copy, Debug, Default)]
@@ -33,7 +37,8 @@ pub(crate) struct ResponseUse {
 /// For commands whose responses are in memory at the same time.
 #[derive(Debug, Default)]
 pub(crate) struct ReadBudget {
-    is_outside_apply: bool,
+    /// `None` in apply.
+    counts: Option<Arc<RangeCounts>>,
     /// Of the earlier responses. Each counts as a small one at most, so that it does not defer its neighbours.
     kept_bytes: usize,
     current: Response,
@@ -59,36 +64,34 @@ impl Response {
 
 impl ReadBudget {
     /// For one response that is read on a thread for clients.
-    pub fn outside_apply() -> Self {
-        Self { is_outside_apply: true, ..Self::default() }
+    pub fn outside_apply(counts: Arc<RangeCounts>) -> Self {
+        Self { counts: Some(counts), ..Self::default() }
     }
 
     pub fn is_in_apply(&self) -> bool {
-        !self.is_outside_apply
+        self.counts.is_none()
     }
 
     pub fn begin_response(&mut self, used_for: ResponseUse) {
         self.current = Response { used_for, ..Response::default() };
     }
 
-    /// Calls `read` with what the response may still take. `None` if that does not suffice.
-    pub fn read_range<E>(
+    /// Reads a range, without a header. `None` if the response may not take that much.
+    pub fn read_range(
         &self,
+        view: &dyn View,
+        at: AsOf,
         request: &RangeRequest,
-        read: impl FnOnce(RangeLimits) -> Result<Option<RangeResponse>, E>,
-    ) -> Result<Option<RangeResponse>, E> {
+    ) -> Result<Option<RangeResponse>, ReadError> {
         let current = &self.current;
-        if request.sort_target() == SortTarget::Value {
-            // Sorting holds the values of all keys in memory.
-            current.keys.set(i64::MAX);
-        }
-        // Such a range also passes over keys that did not exist at its revision, and that no limit counts. What members
-        // store must not change, though.
-        let is_past_scan = request.revision > 0 && !request.range_end.is_empty();
-        if is_past_scan && !self.is_outside_apply && !current.used_for.is_stored {
-            return Ok(None);
-        }
-        let response = self.range_limits().map(read).transpose()?.flatten();
+        let response = match &self.counts {
+            Some(_) if current.memory_bytes() >= READ_BYTES_MAX => None,
+            Some(counts) => Some(mvcc::range_at(view, at, request, counts)?),
+            None => match self.limits_in_apply(request) {
+                Some(limits) => mvcc::range_up_to(view, at, request, limits)?,
+                None => None,
+            },
+        };
         if let Some(response) = &response {
             current.keys.set(current.keys.get().saturating_add(response.count));
             self.count(&response.kvs);
@@ -97,13 +100,25 @@ impl ReadBudget {
     }
 
     /// `None` after a range that was not read, so deferred ranges are the last ones.
-    fn range_limits(&self) -> Option<RangeLimits> {
-        if self.is_outside_apply {
-            let unlimited = RangeLimits { bytes_max: usize::MAX, keys_max: i64::MAX };
-            return (self.current.memory_bytes() < READ_BYTES_MAX).then_some(unlimited);
+    fn limits_in_apply(&self, request: &RangeRequest) -> Option<RangeLimits> {
+        let current = &self.current;
+        if request.sort_target() == SortTarget::Value {
+            // Sorting holds the values of all keys in memory.
+            current.keys.set(i64::MAX);
         }
         let bytes_max = self.guaranteed_bytes_left().filter(|_| self.is_storable())?;
-        Some(RangeLimits { bytes_max, keys_max: APPLY_KEYS_MAX - self.current.keys.get() })
+        let mut keys_max = APPLY_KEYS_MAX - current.keys.get();
+        // What members store must not change.
+        if !current.used_for.is_stored {
+            // Such a range also passes over keys that did not exist at its revision, and that no limit counts.
+            if request.revision > 0 && !request.range_end.is_empty() {
+                return None;
+            }
+            if let Some(needed) = mvcc::keys_needed(request) {
+                keys_max = keys_max.min(needed.saturating_add(COUNTED_KEYS_MAX));
+            }
+        }
+        Some(RangeLimits { bytes_max, keys_max })
     }
 
     /// For a range that was not read: defers it if a caller waits. Otherwise the response is incomplete.

@@ -105,6 +105,9 @@ impl RocksEngineFactory {
                 blocks.set_block_size(4 * 1024);
                 if column == Column::Current {
                     collect_flushes(&mut options, CURRENT_FLUSHES_PER_COMPACTION);
+                    // RocksDB moves a file that overlaps no other one to the last level, with all its deletions, unless
+                    // the compression differs. The keys of a queue make such files.
+                    options.set_compression_per_level(&[DBCompressionType::None, DBCompressionType::Lz4]);
                 }
             }
             // Values of up to megabytes, read by known revisions. Keys only increase, so files are rewritten only for

@@ -217,6 +217,14 @@ fn deletions_in_files(engine: &RocksEngine) -> u64 {
 }
 
 #[test]
+fn deletions_of_a_queue_leave_the_files() {
+    let dir = TempDir::new().unwrap();
+    let engine = RocksEngineFactory::default().open_engine(dir.path()).unwrap();
+    engine.write(delete_every(1, Column::Current)).unwrap();
+    assert_eq!(deletions_in_files(&engine), 0);
+}
+
+#[test]
 fn history_is_rewritten_only_for_much_garbage_or_near_the_quota() {
     for (nth, quota_bytes) in [(4, u64::MAX), (KEYS, 22 << 20)] {
         let dir = TempDir::new().unwrap();

@@ -22,6 +22,7 @@
 //! columns atomically.
 
 mod column_lock;
+mod key_gaps;
 mod memtable;
 #[cfg(test)]
 mod tests;

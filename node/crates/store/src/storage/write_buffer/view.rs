@@ -11,8 +11,8 @@ use crate::storage::{Column, EngineError, MetaRows, RowChange, RowChangeCursor, 
 
 /// A memtable as of one batch.
 pub(super) struct MemtableView {
-    table: Arc<Memtable>,
-    batch: u64,
+    pub table: Arc<Memtable>,
+    pub batch: u64,
 }
 
 impl MemtableView {
@@ -90,6 +90,30 @@ impl BufferedView<'_> {
         }
         Ok(value)
     }
+
+    pub(super) fn changes(&self, column: Column, scan: Scan<'_>) -> LayeredCursor<'_> {
+        LayeredCursor {
+            newer: self.active.cursor(column, scan),
+            older: self.frozen.as_ref().map(|frozen| frozen.cursor(column, scan)),
+            is_backwards: scan.backwards,
+        }
+    }
+
+    /// Scans the engine below, with `changes` applied.
+    pub(super) fn scan_with(
+        &self,
+        mut changes: impl RowChangeCursor,
+        column: Column,
+        scan: Scan<'_>,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> ScanStep,
+    ) -> Result<(), EngineError> {
+        let nothing = MetaRows::default();
+        let base = if self.resident.contains(&column) { &nothing } else { &*self.base };
+        if changes.peek().is_none() {
+            return base.seek_scan(column, scan, visit);
+        }
+        merged_scan(base, column, scan, changes, visit)
+    }
 }
 
 impl View for BufferedView<'_> {
@@ -120,22 +144,15 @@ impl View for BufferedView<'_> {
         scan: Scan<'_>,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ScanStep,
     ) -> Result<(), EngineError> {
-        let nothing = MetaRows::default();
-        let base = if self.resident.contains(&column) { &nothing } else { &*self.base };
-        let mut changes = LayeredCursor {
-            newer: self.active.cursor(column, scan),
-            older: self.frozen.as_ref().map(|frozen| frozen.cursor(column, scan)),
-            is_backwards: scan.backwards,
-        };
-        if changes.peek().is_none() {
-            return base.seek_scan(column, scan, visit);
+        if column == Column::Current && !scan.backwards {
+            return self.scan_between_gaps(scan, visit);
         }
-        merged_scan(base, column, scan, changes, visit)
+        self.scan_with(self.changes(column, scan), column, scan, visit)
     }
 }
 
 /// The changes of both memtables. If both change a row, the newer change.
-struct LayeredCursor<'a> {
+pub(super) struct LayeredCursor<'a> {
     newer: MemtableCursor<'a>,
     older: Option<MemtableCursor<'a>>,
     is_backwards: bool,

@@ -263,13 +263,14 @@ fn watch(words: &[&str]) -> WatchCreateRequest {
 }
 
 fn duration(text: &str) -> Duration {
-    let (number, unit) = text.split_at(text.len() - 1);
-    let seconds = match unit {
-        "s" => 1,
-        "m" => 60,
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap());
+    let milliseconds = match unit {
+        "ms" => 1,
+        "s" => 1000,
+        "m" => 60_000,
         _ => panic!("no such unit: {text}"),
     };
-    Duration::from_secs(seconds * number.parse::<u64>().unwrap())
+    Duration::from_millis(milliseconds * number.parse::<u64>().unwrap())
 }
 
 fn shown(response: &WatchResponse) -> String {

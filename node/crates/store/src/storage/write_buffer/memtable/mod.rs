@@ -11,9 +11,10 @@
 // Only for lookups, as in HashMap: no result depends on the seed.
 #![allow(clippy::disallowed_types)]
 
-use std::collections::{BTreeMap, VecDeque};
+mod cursor;
+
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -22,8 +23,10 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 use parking_lot::Mutex;
 
+pub(super) use self::cursor::MemtableCursor;
 use super::column_lock::{ColumnLock, ReadGuard};
-use crate::storage::{Batch, BatchOp, Column, EngineError, RowCache, RowChange, RowChangeCursor, Scan};
+use super::key_gaps::{FoundGap, KnownGaps};
+use crate::storage::{Batch, BatchOp, Column, EngineError, RowCache, RowChange};
 
 /// Approximate memory of a row besides its key and value, with its share of the indexes.
 pub(super) const ROW_BYTES: usize = 128;
@@ -39,8 +42,6 @@ const LOCK_WAIT_MAX: Duration = Duration::from_millis(1);
 const RESERVED_ROWS_MAX: usize = 128 * 1024;
 /// Size of the cache of rows that were read from the engine below.
 const EARLIER_ROWS_BYTES_MAX: usize = 12 * 1024 * 1024;
-/// Rows that a cursor reads at once: few at first, because most scans are short.
-const CURSOR_ROWS: std::ops::RangeInclusive<usize> = 8..=256;
 
 #[derive(Debug)]
 pub(super) struct Memtable {
@@ -78,6 +79,8 @@ struct ColumnRows {
     sorted_rows: usize,
     /// Whether a key was not above the one before. New events are in order, so the flush need not read their keys.
     is_unsorted: bool,
+    /// Only the column Current has some.
+    gaps: KnownGaps,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -146,6 +149,9 @@ fn to_position(row: usize) -> u32 {
 impl ColumnRows {
     fn push(&mut self, row: Row) {
         self.is_unsorted = self.is_unsorted || self.rows.last().is_some_and(|last| last.key() >= row.key());
+        if !row.is_deletion {
+            self.gaps.record_put(row.key());
+        }
         self.rows.push(row);
     }
 
@@ -233,7 +239,11 @@ impl Memtable {
     pub fn next(&self, resident: &[Column]) -> Self {
         let next = Self::default();
         for (column, last) in next.columns.iter().zip(&self.columns) {
-            column.write(|column| column.reserve_like(&last.read()));
+            column.write(|column| {
+                let last = last.read();
+                column.reserve_like(&last);
+                column.gaps = last.gaps.next();
+            });
         }
         for &column in resident {
             let last = self.indexed(column, Index::ByHash, u64::MAX);
@@ -371,19 +381,19 @@ impl Memtable {
         batch
     }
 
-    /// The changes of a scan as of `batch`.
-    pub fn cursor(&self, column: Column, scan: Scan<'_>, batch: u64) -> MemtableCursor<'_> {
-        let is_untouched = self.columns[column as usize].read().rows.is_empty();
-        let to = scan.to.map_or(Bound::Unbounded, |to| Bound::Excluded(Bytes::copy_from_slice(to)));
-        MemtableCursor {
-            table: self,
-            column,
-            batch,
-            is_backwards: scan.backwards,
-            range: (Bound::Included(Bytes::copy_from_slice(scan.from)), to),
-            rows: VecDeque::new(),
-            next_rows: if is_untouched { 0 } else { *CURSOR_ROWS.start() },
-        }
+    /// See [`KnownGaps::first_unknown`].
+    pub fn first_unknown(&self, from: Bytes, to: Option<&[u8]>, batch: u64) -> Option<(Bytes, Option<Bytes>)> {
+        self.columns[Column::Current as usize].read().gaps.first_unknown(from, to, batch)
+    }
+
+    /// For a gap in the view of `batch`. It is dropped if many rows were written since.
+    pub fn record_gap(&self, gap: FoundGap, batch: u64) {
+        self.columns[Column::Current as usize].write(|column| {
+            let later = &column.rows[column.rows.partition_point(|row| row.batch <= batch)..];
+            if later.len() <= LOCKED_ROWS_MAX {
+                column.gaps.insert(gap, batch, later.iter().filter(|row| !row.is_deletion).map(Row::key));
+            }
+        });
     }
 
     /// Locks a column, once `index` has its rows up to the end of `batch`.
@@ -395,91 +405,6 @@ impl Memtable {
             }
             drop(rows);
             self.columns[column as usize].write_and_yield(|rows| rows.index_some(index));
-        }
-    }
-}
-
-/// Reads some rows at a time, so that a slow scan blocks no writer.
-pub(super) struct MemtableCursor<'a> {
-    table: &'a Memtable,
-    column: Column,
-    batch: u64,
-    is_backwards: bool,
-    /// Not read yet.
-    range: (Bound<Bytes>, Bound<Bytes>),
-    /// Read, but not visited.
-    rows: VecDeque<(Bytes, RowChange)>,
-    /// How many to read next. 0 at the end.
-    next_rows: usize,
-}
-
-impl MemtableCursor<'_> {
-    fn read_more(&mut self) {
-        let wanted = std::mem::take(&mut self.next_rows);
-        if wanted == 0 || is_empty(&self.range) {
-            return;
-        }
-        let column = self.table.indexed(self.column, Index::ByKey, self.batch);
-        let mut range = column.by_key.range(self.range.clone());
-        // Rows that are newer than the view count too: there may be a million.
-        let mut visited = 0;
-        while let Some((key, &position)) = if self.is_backwards { range.next_back() } else { range.next() } {
-            self.rows.extend(column.as_of(position, self.batch).map(Row::key_and_change));
-            visited += 1;
-            if visited == wanted {
-                self.next_rows = (wanted * 2).min(*CURSOR_ROWS.end());
-                let read = Bound::Excluded(key.clone());
-                let bound = if self.is_backwards { &mut self.range.1 } else { &mut self.range.0 };
-                *bound = read;
-                return;
-            }
-        }
-    }
-}
-
-/// `BTreeMap::range` panics if a range ends before it starts.
-fn is_empty(range: &(Bound<Bytes>, Bound<Bytes>)) -> bool {
-    match range {
-        (Bound::Included(from), Bound::Included(to)) => from > to,
-        (Bound::Included(from) | Bound::Excluded(from), Bound::Included(to) | Bound::Excluded(to)) => from >= to,
-        (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,
-    }
-}
-
-impl RowChangeCursor for MemtableCursor<'_> {
-    fn peek(&mut self) -> Option<(&[u8], Option<&[u8]>)> {
-        while self.rows.is_empty() && self.next_rows > 0 {
-            self.read_more();
-        }
-        self.rows.front().map(|(key, change)| (&**key, change.as_deref()))
-    }
-
-    fn advance(&mut self) {
-        self.rows.pop_front();
-    }
-
-    fn seek(&mut self, to: &[u8]) {
-        let is_before = |key: &[u8]| if self.is_backwards { key > to } else { key < to };
-        while self.rows.front().is_some_and(|(key, _)| is_before(key)) {
-            self.rows.pop_front();
-        }
-        if !self.rows.is_empty() || self.next_rows == 0 {
-            return;
-        }
-        // Only forward: the range may begin behind `to`.
-        let bound = if self.is_backwards { &mut self.range.1 } else { &mut self.range.0 };
-        let is_ahead = match bound {
-            Bound::Included(at) | Bound::Excluded(at) => {
-                if self.is_backwards {
-                    to < &**at
-                } else {
-                    to > &**at
-                }
-            }
-            Bound::Unbounded => true,
-        };
-        if is_ahead {
-            *bound = Bound::Included(Bytes::copy_from_slice(to));
         }
     }
 }
