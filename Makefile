@@ -6,8 +6,8 @@
 #   SEED=1               `sim`: the first seed; without SEEDS, the only one
 #   TEST=                `test`, `sim`: only tests whose name contains this; SKIP= leaves tests of `sim` out
 #   MUTANT=              `mutants`: only these planted bugs, separated by commas
-#   BENCH=...            `bench`: arguments for the load generator (`make bench BENCH=--help`); BENCH=zones or
-#                        workloads runs only that part; BENCH=large loads 10 million keys
+#   BENCH=...            `bench`: arguments for the load generator (`make bench BENCH=--help`); default: features;
+#                        BENCH=zones or workloads measures latencies; BENCH=large loads 10 million keys
 #   N=100000             `differential`: number of requests; SEED and N of a report reproduce a difference
 #   MINUTES=5            `jepsen`: duration; SEED=1234 sets the first seed; JEPSEN='--nemesis kill,one-way' etc.
 #   MINUTES=20           `fuzz`: duration of each target; TARGET=request runs only that one
@@ -76,7 +76,7 @@ demo-migrate: ## move a running etcd to Holdfast, with a writer, a watcher and a
 # Not `cargo install --git`, which ignores .cargo/config.toml, and builds each program with its own dependencies.
 PREFIX ?= $(or $(CARGO_HOME),$(HOME)/.cargo)
 install: deps ## build optimized programs, and copy them to ~/.cargo/bin
-	cargo build --release --locked --package holdfast-node --package holdfast-ctl --bins
+	cargo build --release --locked --workspace --bin holdfast --bin holdfastctl
 	install -D --target-directory $(PREFIX)/bin target/release/holdfast{,ctl}
 
 ##@ Develop
@@ -152,7 +152,7 @@ model: deps ## check the repair of the Raft log in millions of states, with a mo
 # Without a sanitizer, because that needs a nightly compiler, and the decoders have no unsafe code. The profile is that of
 # the tests, with its overflow checks, but optimized.
 fuzz_dir := jepsen-style-tests/fuzz
-fuzz_env := CARGO_PROFILE_DEV_LTO=off RUSTFLAGS=-Copt-level=1
+fuzz_env := RUSTFLAGS=-Copt-level=1
 fuzz: deps ## fuzz requests, connections and files, each target for MINUTES=20
 	@cargo fuzz --version >/dev/null 2>&1 || cargo install --locked cargo-fuzz
 	for target in $(or $(TARGET),$(notdir $(wildcard $(fuzz_dir)/corpus/*))); do \
@@ -232,9 +232,7 @@ kubernetes: deps peers ## run Kubernetes' storage tests, and API servers while m
 
 bench: deps peers ## benchmark this build, and etcd if installed
 	cargo build --release --workspace --bins
-	target/release/bench $(BENCH)
-	$(if $(BENCH),,target/release/bench zones)
-	$(if $(BENCH),,target/release/bench workloads)
+	target/release/bench $(or $(BENCH),features)
 
 failover: deps peers ## measure how long writes stop after a member fails; the plot is target/failover.svg
 	cargo build --release --workspace --bins

@@ -23,6 +23,9 @@ pub struct Cli {
 
 #[derive(Subcommand)]
 pub enum BenchCommand {
+    /// Every feature through every interface, with and without TLS and users, at two sizes: the worst ratios first
+    #[command(mut_arg("seed", |seed| seed.default_value(rand::random::<u32>().to_string()).hide_default_value(true)))]
+    Features(super::features::FeatureArgs),
     /// What the archive, the scrub, idempotency keys or a large state cost clients: short runs with it and without
     Overhead(overhead::OverheadArgs),
     /// Up to ten times the load that each server can serve: goodput, and the latency of locks and keep-alives

@@ -32,7 +32,7 @@ const IDLE_WAIT_MAX: Duration = Duration::from_secs(15);
 pub const CALL_LIMIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Members that were stopped have missed heartbeats, and may elect another leader.
-const ELECTION_WAIT: Duration = Duration::from_secs(1);
+pub const ELECTION_WAIT: Duration = Duration::from_secs(1);
 const FILL_TASKS: usize = 48;
 /// As many operations as a server allows by default.
 pub const FILL_TXN_PUTS: usize = 128;

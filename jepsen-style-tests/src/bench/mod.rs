@@ -1,6 +1,7 @@
 //! The benchmark: Holdfast and etcd under the same load, on the same disk and CPU.
 //!
 //! ```text
+//!   features    every feature through every interface, the worst ratios first
 //!   cases       the table of what is measured: rates, zones and other workloads
 //!   runner      for each case and round, one contender after another
 //!   report      medians and paired ratios, in the Markdown of `table`
@@ -35,9 +36,9 @@ mod args;
 mod cases;
 mod cluster;
 mod connection;
-mod counter;
 mod dataset;
 mod error;
+mod features;
 mod host;
 mod large;
 mod latency;
@@ -73,6 +74,7 @@ pub fn main() -> ExitCode {
         Some(BenchCommand::Overload(args)) => &args.setup,
         Some(BenchCommand::Zones(args) | BenchCommand::Workloads(args)) => &args.setup,
         Some(BenchCommand::Large(args)) => &args.setup,
+        Some(BenchCommand::Features(args)) => &args.setup,
         Some(BenchCommand::NullServer { .. }) | None => &cli.args.setup,
     };
     let threads = setup.threads.unwrap_or_else(host::machine::cores);
@@ -90,6 +92,7 @@ pub fn main() -> ExitCode {
             runtime.block_on(until_signalled(runner::measure(Suite::Workloads, args)))
         }
         Some(BenchCommand::Large(args)) => runtime.block_on(until_signalled(large::measure(args))),
+        Some(BenchCommand::Features(args)) => runtime.block_on(until_signalled(features::measure(args))),
         None => runtime.block_on(until_signalled(runner::measure(Suite::Rates, cli.args))),
     };
     match done {

@@ -11,6 +11,8 @@
 //!
 //! Clients share connections, which go to the members in turn, the leader first.
 
+mod counter;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -28,7 +30,6 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use crate::bench::connection::{self, Caller, Connection};
-use crate::bench::counter;
 use crate::bench::dataset::{BenchRequest, ClosedLoop, Dataset, Requests};
 use crate::bench::error::BenchError;
 use crate::bench::host::proc_stat::{self, ThreadTimes};
