@@ -146,7 +146,7 @@ sim-build: deps
 mutants: deps ## check that the simulator finds each planted bug: all, or MUTANT=name
 	HOLDFAST_MUTANT=$(MUTANT) HOLDFAST_SIM_SEED=$(SEED) $(sim_test) --test sim every_mutant -- --ignored --nocapture
 
-model: deps ## check the repair of the Raft log in millions of states, with a model checker
+model: deps ## check log repair and early commits in millions of states, with a model checker
 	cargo test -p holdfast-node --test log_repair -- --include-ignored --nocapture --test-threads=1
 
 # Without a sanitizer, because that needs a nightly compiler, and the decoders have no unsafe code. The profile is that of

@@ -33,7 +33,7 @@ use crate::campaign::{FAULTS, kind_of, plan_of};
 use crate::scenarios::archive::regions::{following, migration, promotion};
 use crate::scenarios::overload::{self, floods};
 use crate::scenarios::reads::{counts, follower};
-use crate::scenarios::{agent, archive, corruption, disks, joining, leaders, watches};
+use crate::scenarios::{agent, archive, commits, corruption, disks, joining, leaders, watches};
 use crate::{SCENARIO_TIMEOUT, number};
 
 const SEEDS_MAX: u64 = 300;
@@ -110,6 +110,8 @@ fn run_scenario(mutant: ActiveMutant, seed: u64) -> Option<sim::ScenarioRun> {
             run!(|trace| archive::archive_outage(trace, FAULTS))
         }
         "snapshot-without-outcomes" | "reused-key-answered" => run!(overload::outcome_in_snapshot),
+        "notice-before-sync" => run!(commits::early::unsynced_copy_does_not_count),
+        "read-misses-early-commit" => run!(commits::early::read_index_covers_early_commits),
         "minority-confirms-read" => run!(follower::follower_reads_of_five),
         "late-readers-share-round" => run!(follower::late_reader),
         "earlier-round-confirms-read" => run!(follower::overlapping_rounds),

@@ -169,7 +169,7 @@ impl Member {
         Ok(confirmed.map_err(|_elapsed| RequestError::NoLeader)??)
     }
 
-    /// The commit index, after a quorum has confirmed this member as the leader.
+    /// The read index, after a quorum has confirmed this member as the leader.
     pub async fn read_index_as_leader(&self, deadline: Deadline) -> Result<LogId, RequestError> {
         let confirmed = rt::timeout(deadline.remaining(), self.replica().read_index()).await;
         Ok(confirmed.map_err(|_elapsed| RequestError::NoLeader)??)

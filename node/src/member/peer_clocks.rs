@@ -56,8 +56,12 @@ impl PeerClocks {
         Deadline::after_ms(own_ms.saturating_sub(self.own_ms()).min(latest.remaining().as_millis() as u64))
     }
 
+    /// Ignores a late response of an earlier leader.
     pub fn record_leader(&self, term: u64, leader_ms: u64) {
-        *self.leader.lock() = ClockReading::new(leader_ms, rt::now()).map(|reading| (term, reading));
+        let mut leader = self.leader.lock();
+        if leader.is_none_or(|(of_term, _)| of_term <= term) {
+            *leader = ClockReading::new(leader_ms, rt::now()).map(|reading| (term, reading));
+        }
     }
 
     pub fn to_leader_ms(&self, term: u64, deadline: Deadline) -> u64 {
@@ -75,6 +79,7 @@ mod tests {
         let (clock, deadline) = (PeerClocks::new(), Deadline::after_ms(1_000_000));
         assert_eq!(clock.to_leader_ms(3, deadline), PASSED_MS);
         clock.record_leader(3, 500);
+        clock.record_leader(2, 9_000_000);
         assert!((900_000..=990_500).contains(&clock.to_leader_ms(3, deadline)));
         assert_eq!(clock.to_leader_ms(4, deadline), PASSED_MS);
         assert!(clock.own_deadline(PASSED_MS, deadline).is_expired());

@@ -198,6 +198,7 @@ pub fn append_to_wire(envelope: peer::Envelope, request: AppendEntriesRequest<Ty
         entries: request.entries.into_iter().map(entry_to_wire).collect(),
         leader_commit: optional_log_id_to_wire(request.leader_commit.as_ref()),
         acknowledged: Vec::new(),
+        leader_synced: None,
     }
 }
 

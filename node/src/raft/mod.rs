@@ -55,6 +55,7 @@ pub use membership::{CriticalZone, MemberChange, MemberChangeError, MemberEntry,
 pub use snapshot::checkpoints::LogSizeLimits;
 pub use snapshot::{FetchError, IncomingSnapshot, SnapshotFiles, SnapshotReceiver, fetch as fetch_snapshot};
 pub use timing::Timing;
+pub use transport::early_commit::early_commit;
 pub use transport::peer_error::PeerError;
 pub use transport::peers::{PEER_MESSAGE_BYTES_MAX, PeerPool, Purpose, peer_client};
 pub use transport::service::RaftService;
@@ -218,9 +219,18 @@ impl Replica {
 
     /// Resolves when `index` is applied. The caller sets a deadline.
     pub async fn wait_applied(&self, index: u64) -> Result<(), RaftStopped> {
+        self.wait_until_applied(|applied| applied.index >= index).await
+    }
+
+    /// Resolves when `entry` is applied, or one of a later term, which proves that it will never be committed.
+    pub async fn wait_decided(&self, entry: LogId) -> Result<(), RaftStopped> {
+        self.wait_until_applied(|applied| applied >= entry).await
+    }
+
+    async fn wait_until_applied(&self, is_enough: impl Fn(LogId) -> bool) -> Result<(), RaftStopped> {
         let mut applied = self.applied.clone();
         loop {
-            if applied.borrow_and_update().index >= index {
+            if is_enough(*applied.borrow_and_update()) {
                 return Ok(());
             }
             applied.changed().await.map_err(|_| RaftStopped("state machine stopped".to_owned()))?;

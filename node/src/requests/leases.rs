@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use holdfast_base::env::{mutant_active, sometimes};
 use holdfast_base::rt;
-use holdfast_base::types::{Condition, LeaseId, MemberId};
+use holdfast_base::types::{Condition, LeaseId, LogId, MemberId};
 use holdfast_proto::log::{Batch, Outcome, outcome};
 use holdfast_proto::peer;
 use holdfast_store::lease::LeaseTable;
@@ -199,7 +199,7 @@ impl Leases {
             return Err(RequestError::NotLeader { leader: None });
         }
         let index = self.writes.lease_writes.index_to_apply(before.term, ids, position.index);
-        match rt::timeout(deadline.remaining(), self.member.replica().wait_applied(index)).await {
+        match rt::timeout(deadline.remaining(), self.member.replica().wait_decided(LogId { index, ..position })).await {
             Ok(result) => result?,
             Err(_elapsed) => return Err(RequestError::DeadlineExceeded),
         }

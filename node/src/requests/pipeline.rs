@@ -11,30 +11,26 @@
 //! | 4 ms | 0.5 ms | 8 |
 //! | 40 ms | 2.5 ms | 16 |
 //!
-//! The shortest recent flight measures the link, as in BBR (Cardwell et al., 2016). An average would include the waits
-//! of a busy member, which more batches make longer. Times only affect when a batch starts, never its result.
+//! The shortest recent flight measures the link. An average would include the waits of a busy member, which more
+//! batches make longer. Times only affect when a batch starts, never its result.
 
 use std::time::Duration;
 
-use holdfast_base::rt::Instant;
+use holdfast_base::rt::{Instant, RecentMin};
 
 /// The processor time that a batch costs its members, roughly. Batches do not overlap more closely.
 const BATCH_COST: Duration = Duration::from_micros(500);
 const IN_FLIGHT_MAX: u32 = 16;
-/// A flight is forgotten after one or two of these, so that a slower link is noticed.
-const PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub struct Pipeline {
     last_start: Instant,
-    period_start: Instant,
-    /// In the current period, and in the last one before it that had a flight.
-    shortest_flights: [Duration; 2],
+    shortest_flight: RecentMin,
 }
 
 impl Pipeline {
     pub fn new(now: Instant) -> Self {
-        Self { last_start: now, period_start: now, shortest_flights: [Duration::MAX; 2] }
+        Self { last_start: now, shortest_flight: RecentMin::default() }
     }
 
     pub fn record_start(&mut self, now: Instant) {
@@ -43,10 +39,7 @@ impl Pipeline {
 
     /// Not for a failure, which may take no time at all.
     pub fn record_success(&mut self, started_at: Instant, now: Instant) {
-        if now - self.period_start >= PERIOD {
-            (self.period_start, self.shortest_flights) = (now, [Duration::MAX, self.shortest_flights[0]]);
-        }
-        self.shortest_flights[0] = self.shortest_flights[0].min(now - started_at);
+        self.shortest_flight.record(now - started_at, now);
     }
 
     /// How long the next batch must wait. `None`: until one of those in flight has ended.
@@ -54,7 +47,7 @@ impl Pipeline {
         if in_flight == 0 {
             return Some(Duration::ZERO);
         }
-        let flight = self.shortest_flights.into_iter().min().filter(|flight| *flight != Duration::MAX)?;
+        let flight = self.shortest_flight.get()?;
         let distance = (flight / IN_FLIGHT_MAX).max(BATCH_COST);
         let fits = distance.saturating_mul(in_flight as u32 + 1) <= flight;
         fits.then(|| distance.saturating_sub(now - self.last_start))

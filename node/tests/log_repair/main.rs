@@ -1,5 +1,6 @@
 //! Checks in all states of a small cluster that the rule for corrupt log entries that no member has, in
-//! `node/src/repair/entries/copies.rs`, loses no committed entry. `make model` checks more states.
+//! `node/src/repair/entries/copies.rs`, loses no committed entry. Neither do the commits of followers, in
+//! `node/src/raft/transport/early_commit.rs`. `make model` checks more states.
 
 mod model;
 
@@ -9,9 +10,10 @@ use holdfast_base::types::LogId;
 use holdfast_node::repair::{EntryCopy, is_uncommitted};
 use stateright::{Checker, HasDiscoveries, Model};
 
-use model::{Action, COMPLETE_LEADERS, Limits, LogRepair, Mistake};
+use model::{Action, COMPLETE_LEADERS, CURRENT_READS, Limits, LogRepair, Mistake};
 
-const SMALL: Limits = Limits { members: 3, entries: 2, terms: 3, corruptions: 1, drops: 1 };
+const SMALL: Limits = Limits { members: 3, entries: 2, terms: 3, corruptions: 1, drops: 1, has_notices: false };
+const NOTICES: Limits = Limits { corruptions: 0, drops: 0, has_notices: true, ..SMALL };
 
 fn check_all(limits: Limits) {
     let checked = LogRepair { limits, mistake: None, beginning: &[] }.checker().threads(2).spawn_bfs().join();
@@ -22,7 +24,8 @@ fn check_all(limits: Limits) {
 fn expect_found(mistake: Mistake, limits: Limits, beginning: &'static [Action]) {
     let model = LogRepair { limits, mistake: Some(mistake), beginning };
     let checked = model.checker().threads(2).finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
-    let path = checked.discovery(COMPLETE_LEADERS).unwrap_or_else(|| panic!("{mistake:?} loses no entry"));
+    let property = if mistake == Mistake::ReadIgnoresNotices { CURRENT_READS } else { COMPLETE_LEADERS };
+    let path = checked.discovery(property).unwrap_or_else(|| panic!("with {mistake:?}, {property}"));
     println!("{mistake:?}: {} states, {:?}", checked.unique_state_count(), path.into_actions());
 }
 
@@ -72,6 +75,18 @@ fn mistakes_in_the_rule_are_found() {
     expect_found(Mistake::DropsInLaterTerm, Limits { entries: 1, terms: 4, ..SMALL }, &[]);
 }
 
+#[test]
+fn early_commits_lose_no_entry_and_reads_see_them() {
+    check_all(NOTICES);
+}
+
+#[test]
+fn mistakes_in_early_commits_are_found() {
+    expect_found(Mistake::ReadIgnoresNotices, NOTICES, &[]);
+    expect_found(Mistake::NoticeBeforeSync, NOTICES, &[]);
+    expect_found(Mistake::CountsEarlierTerm, Limits { entries: 1, terms: 4, ..NOTICES }, &[]);
+}
+
 /// With three members, all others have answered before an entry is dropped, so no earlier leader is left.
 #[test]
 fn answer_without_a_vote_is_found_with_five_members() {
@@ -93,4 +108,10 @@ fn no_committed_entry_is_lost_in_larger_clusters() {
     check_all(Limits { entries: 4, ..SMALL });
     check_all(Limits { entries: 2, terms: 4, ..SMALL });
     check_all(Limits { corruptions: 2, drops: 2, ..SMALL });
+}
+
+#[test]
+#[ignore = "takes minutes and gigabytes: make model"]
+fn early_commits_lose_no_entry_with_corruption() {
+    check_all(Limits { has_notices: true, ..SMALL });
 }

@@ -2,17 +2,22 @@
 //!
 //! Each message may arrive late: a vote long before its candidate notices that it leads, an append after newer ones, an
 //! answer after its sender has moved on. An entry of the leader's term counts as committed as soon as a majority has
-//! acknowledged it, whether or not the leader knows.
+//! synced it, whether or not the leader knows.
+//!
+//! With [`Limits::has_notices`], a leader sends entries before it has synced them, and may crash meanwhile. It notifies
+//! followers of its syncs, and they commit by themselves (`node/src/raft/transport/early_commit.rs`).
 
 use std::collections::BTreeMap;
 
 use holdfast_base::types::LogId;
+use holdfast_node::raft::early_commit;
 use holdfast_node::repair::{EntryCopy, is_uncommitted};
 use stateright::{Model, Property};
 
 const MEMBERS_MAX: usize = 5;
 /// Raft's leader completeness: no committed entry is lost.
 pub const COMPLETE_LEADERS: &str = "leaders have all committed entries";
+pub const CURRENT_READS: &str = "read indexes cover the entries that followers have committed";
 
 /// What may happen in one run.
 #[derive(Clone, Copy, Debug)]
@@ -23,9 +28,11 @@ pub struct Limits {
     pub terms: u8,
     pub corruptions: u8,
     pub drops: u8,
+    /// Only with three members.
+    pub has_notices: bool,
 }
 
-/// A mistake in the rule, which the checker must find.
+/// A mistake in a rule, which the checker must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mistake {
     /// One member less than a majority is enough.
@@ -36,6 +43,11 @@ pub enum Mistake {
     AnswersWithoutVote,
     /// The entry is dropped although the member has accepted a later term.
     DropsInLaterTerm,
+    /// A read index is only the leader's commit index.
+    ReadIgnoresNotices,
+    NoticeBeforeSync,
+    /// A follower commits an entry of an earlier term.
+    CountsEarlierTerm,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -73,6 +85,12 @@ struct Member {
     /// Number of entries that are applied and purged.
     purged: usize,
     inquiry: Option<Inquiry>,
+    /// The last entries of a leader that a crash would lose.
+    unsynced: usize,
+    /// Entries in the newest notice of this term, sent or received.
+    notified: usize,
+    /// Entries that a follower has acknowledged in this term.
+    acknowledged: usize,
 }
 
 /// A committed entry, and the term of the leader that committed it.
@@ -86,6 +104,8 @@ struct Committed {
 pub struct Cluster {
     members: Vec<Member>,
     committed: Vec<Committed>,
+    /// Entries that a follower has committed by itself.
+    committed_early: usize,
     corruptions: u8,
     drops: u8,
 }
@@ -101,6 +121,13 @@ pub enum Action {
     },
     Lead(usize),
     Propose(usize),
+    Sync(usize),
+    Crash(usize),
+    Notify {
+        from: usize,
+        to: usize,
+    },
+    CommitEarly(usize),
     /// The leader's first `entries` entries.
     Append {
         from: usize,
@@ -134,7 +161,18 @@ pub enum Action {
 impl Member {
     fn new(id: usize) -> Self {
         let role = if id == 0 { Role::Leader([0; MEMBERS_MAX]) } else { Role::Follower };
-        Self { term: 1, voted_for: 0, role, log: Vec::new(), purged: 0, inquiry: None }
+        let (log, inquiry) = (Vec::new(), None);
+        Self { term: 1, voted_for: 0, role, log, purged: 0, inquiry, unsynced: 0, notified: 0, acknowledged: 0 }
+    }
+
+    fn synced(&self) -> usize {
+        self.log.len() - self.unsynced
+    }
+
+    fn crash(&mut self) {
+        self.log.truncate(self.synced());
+        (self.role, self.inquiry) = (Role::Follower, None);
+        (self.unsynced, self.notified, self.acknowledged) = (0, 0, 0);
     }
 
     fn is_leader(&self) -> bool {
@@ -153,12 +191,13 @@ impl Member {
         self.term < term || (self.term == term && self.voted_for == candidate)
     }
 
-    /// Ends an inquiry, unless that is the mistake to find.
+    /// Syncs the log too. Ends an inquiry, unless that is the mistake to find.
     fn save_vote(&mut self, term: u8, voted_for: usize, mistake: Option<Mistake>) {
         if mistake != Some(Mistake::DropsInLaterTerm) {
             self.inquiry = None;
         }
         (self.term, self.voted_for, self.role) = (term, voted_for, Role::Follower);
+        (self.unsynced, self.notified, self.acknowledged) = (0, 0, 0);
     }
 
     /// As a follower: truncates only entries in conflict. Corrupt ones count as equal.
@@ -209,11 +248,17 @@ impl LogRepair {
         if member.is_leader() && member.log.len() < limits.entries {
             actions.push(Action::Propose(id));
         }
+        if member.unsynced > 0 {
+            actions.extend([Action::Sync(id), Action::Crash(id)]);
+        }
+        if !member.is_leader() && member.notified > 0 && is_intact {
+            actions.push(Action::CommitEarly(id));
+        }
         if member.purged < purgeable(cluster, member) {
             actions.push(Action::Purge(id));
         }
         if cluster.corruptions < limits.corruptions {
-            let whole = (member.purged..member.log.len()).filter(|index| !member.log[*index].is_corrupt);
+            let whole = (member.purged..member.synced()).filter(|index| !member.log[*index].is_corrupt);
             actions.extend(whole.map(|index| Action::Corrupt { member: id, index }));
         }
         if !is_intact && cluster.drops < limits.drops && newest_term(cluster) < limits.terms {
@@ -234,6 +279,9 @@ impl LogRepair {
         }
         if sender.is_leader() && receiver.term <= sender.term {
             actions.extend((1..=sender.log.len()).map(|entries| Action::Append { from, to, entries }));
+        }
+        if self.limits.has_notices && sender.is_leader() && receiver.term == sender.term && receiver.acknowledged > 0 {
+            actions.push(Action::Notify { from, to });
         }
         if receiver.first_corrupt().is_some() {
             actions.push(Action::Restore { from, to });
@@ -282,19 +330,65 @@ impl LogRepair {
             follower.install_snapshot(&leader.log[..leader.purged]);
         }
         follower.accept(&leader.log[..entries]);
+        if self.limits.has_notices {
+            follower.acknowledged = follower.acknowledged.max(entries);
+        }
         let Role::Leader(acknowledged) = &mut cluster.members[from].role else { return };
         acknowledged[to] = acknowledged[to].max(entries);
-        acknowledged[from] = leader.log.len();
+        self.count_copies(cluster, from);
+    }
+
+    /// Commits the entries of a leader that a majority has synced.
+    fn count_copies(&self, cluster: &mut Cluster, id: usize) {
+        let leader = cluster.members[id].clone();
+        let Role::Leader(acknowledged) = &mut cluster.members[id].role else { return };
+        acknowledged[id] = leader.synced();
         let is_committed = |end: &usize| {
             leader.log[end - 1].term == leader.term && self.is_majority(&acknowledged.map(|entries| entries >= *end))
         };
         let committed = (1..=leader.log.len()).rev().find(is_committed).unwrap_or(0);
         // Who has committed entries does not matter any more: fewer states.
         *acknowledged = acknowledged.map(|entries| entries.max(committed));
-        acknowledged[from] = 0;
-        for entry in leader.log[..committed].iter().skip(cluster.committed.len()) {
-            cluster.committed.push(Committed { entry_term: entry.term, leader_term: leader.term });
-        }
+        acknowledged[id] = 0;
+        commit(cluster, &leader, committed);
+    }
+
+    fn notify(&self, cluster: &mut Cluster, from: usize, to: usize) {
+        let leader = &cluster.members[from];
+        let entries = if self.mistake == Some(Mistake::NoticeBeforeSync) { leader.log.len() } else { leader.synced() };
+        cluster.members[from].notified = entries;
+        cluster.members[to].notified = entries;
+    }
+
+    fn commit_early(&self, cluster: &mut Cluster, id: usize) -> Option<()> {
+        let follower = cluster.members[id].clone();
+        // An entry that the follower lacks follows all of its own.
+        let last_of = |entries: usize| {
+            let term = follower.log[..follower.acknowledged].get(entries - 1).map_or(follower.term, |entry| entry.term);
+            LogId { term: term.into(), index: entries as u64 }
+        };
+        let (acknowledged, notified) = (last_of(follower.acknowledged), last_of(follower.notified));
+        let last = match self.mistake {
+            Some(Mistake::CountsEarlierTerm) => acknowledged.min(notified),
+            _ => early_commit(follower.term.into(), acknowledged, notified)?,
+        };
+        commit(cluster, &follower, last.index as usize);
+        cluster.committed_early = cluster.committed_early.max(last.index as usize);
+        Some(())
+    }
+
+    /// The lowest read index of each leader that a majority would confirm.
+    fn read_indexes<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = usize> + 'a {
+        cluster.members.iter().filter(|member| member.is_leader()).filter_map(|leader| {
+            let may_confirm: Vec<_> = cluster.members.iter().map(|member| member.term <= leader.term).collect();
+            // It serves no read before it has committed its first entry, and may know of no further commit.
+            let known = 1 + leader.log.iter().position(|entry| entry.term == leader.term)?;
+            let notified = if self.mistake == Some(Mistake::ReadIgnoresNotices) { 0 } else { leader.notified };
+            // It may leave out what no follower has synced, if they answer in its term.
+            let followers = cluster.members.iter().filter(|member| member.term >= leader.term && *member != leader);
+            let synced = followers.map(|member| if member.term == leader.term { member.synced() } else { usize::MAX });
+            self.is_majority(&may_confirm).then_some(known.max(notified.min(synced.max().unwrap_or(0))))
+        })
     }
 
     fn inquire(&self, cluster: &mut Cluster, id: usize) {
@@ -308,6 +402,13 @@ impl LogRepair {
     }
 }
 
+/// Commits the first `entries` of the member's log, in its term.
+fn commit(cluster: &mut Cluster, member: &Member, entries: usize) {
+    for entry in member.log[..entries].iter().skip(cluster.committed.len()) {
+        cluster.committed.push(Committed { entry_term: entry.term, leader_term: member.term });
+    }
+}
+
 /// Members learn it from one another's answers.
 fn newest_term(cluster: &Cluster) -> u8 {
     cluster.members.iter().map(|member| member.term).max().unwrap_or(0)
@@ -316,7 +417,7 @@ fn newest_term(cluster: &Cluster) -> u8 {
 /// The committed entries that the member can have applied.
 fn purgeable(cluster: &Cluster, member: &Member) -> usize {
     let is_applied = |(own, committed): &(&Entry, &Committed)| !own.is_corrupt && own.term == committed.entry_term;
-    member.log.iter().zip(&cluster.committed).take_while(is_applied).count()
+    member.log[..member.synced()].iter().zip(&cluster.committed).take_while(is_applied).count()
 }
 
 fn restore(cluster: &mut Cluster, from: usize, to: usize) {
@@ -345,7 +446,7 @@ impl Model for LogRepair {
     /// The first member leads in term 1.
     fn init_states(&self) -> Vec<Cluster> {
         let members = (0..self.limits.members).map(Member::new).collect();
-        let empty = Cluster { members, committed: Vec::new(), corruptions: 0, drops: 0 };
+        let empty = Cluster { members, committed: Vec::new(), committed_early: 0, corruptions: 0, drops: 0 };
         let begun = self.beginning.iter().try_fold(empty, |cluster, action| self.next_state(&cluster, *action));
         begun.into_iter().collect()
     }
@@ -383,13 +484,21 @@ impl Model for LogRepair {
             Action::Propose(id) => {
                 let leader = &mut cluster.members[id];
                 leader.log.push(Entry { term: leader.term, is_corrupt: false });
+                leader.unsynced += usize::from(self.limits.has_notices);
             }
+            Action::Sync(id) => {
+                cluster.members[id].unsynced -= 1;
+                self.count_copies(&mut cluster, id);
+            }
+            Action::Crash(id) => cluster.members[id].crash(),
+            Action::Notify { from, to } => self.notify(&mut cluster, from, to),
+            Action::CommitEarly(id) => self.commit_early(&mut cluster, id)?,
             Action::Append { from, to, entries } => self.append(&mut cluster, (from, to), entries),
             Action::Purge(id) => cluster.members[id].purged = purgeable(before, &before.members[id]),
             Action::Corrupt { member, index } => {
                 let member = &mut cluster.members[member];
                 member.log[index].is_corrupt = true;
-                (member.role, member.inquiry) = (Role::Follower, None);
+                member.crash();
                 cluster.corruptions += 1;
             }
             Action::Restore { from, to } => restore(&mut cluster, from, to),
@@ -416,11 +525,25 @@ impl Model for LogRepair {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![
+        let mut properties = vec![
             Property::always(COMPLETE_LEADERS, |_, cluster| leaders_have_committed_entries(cluster)),
-            Property::sometimes("a member leads after an entry was dropped", |_, cluster: &Cluster| {
-                cluster.drops > 0 && cluster.members.iter().any(|member| member.is_leader() && member.term > 2)
+            Property::always(CURRENT_READS, |model: &Self, cluster: &Cluster| {
+                model.read_indexes(cluster).all(|index| index >= cluster.committed_early)
             }),
-        ]
+        ];
+        if self.limits.drops > 0 {
+            properties.push(Property::sometimes(
+                "a member leads after an entry was dropped",
+                |_, cluster: &Cluster| {
+                    cluster.drops > 0 && cluster.members.iter().any(|member| member.is_leader() && member.term > 2)
+                },
+            ));
+        }
+        if self.limits.has_notices {
+            properties.push(Property::sometimes("a member leads after an early commit", |_, cluster: &Cluster| {
+                cluster.committed_early > 0 && cluster.members[1..].iter().any(Member::is_leader)
+            }));
+        }
+        properties
     }
 }

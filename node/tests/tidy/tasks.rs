@@ -15,7 +15,7 @@ const WHY: &str = "a panic in it would not be detected: start it with Halt::supe
 const STARTS: [&str; 2] = ["spawn", "spawn_thread"];
 
 /// Files of `node/src` with unsupervised tasks, their number, and why a failure is harmless.
-const PLAIN: [(&str, usize, &str); 21] = [
+const PLAIN: [(&str, usize, &str); 22] = [
     ("replication/migration/source.rs", 1, "renews one connection: its caller gets an error"),
     ("api/call/passwords.rs", 1, "verifies one password: its caller gets an error"),
     ("api/holdfast/job.rs", 1, "one request of an operator: its stream ends without a result"),
@@ -29,6 +29,7 @@ const PLAIN: [(&str, usize, &str); 21] = [
     ("env/output.rs", 1, "writes the log in which a panic would be reported; its code cannot panic"),
     ("control/membership/mod.rs", 1, "one membership change, awaited by its caller"),
     ("requests/writes/batcher.rs", 1, "waits for the commit of one entry, awaited by its caller"),
+    ("requests/writes/forwarded.rs", 1, "waits for one response, which only measures the link"),
     ("raft/election/confirmation.rs", 1, "one query for a term; without an answer, heartbeats confirm the leader"),
     ("raft/election/suspicion.rs", 1, "one ping, whose panic counts as a failure of it"),
     ("raft/transport/append_stream.rs", 1, "reads the requests of one stream, which ends with it and is opened again"),

@@ -10,7 +10,7 @@ pub mod basic;
 pub mod bootstrap;
 pub mod changes;
 pub mod client;
-pub mod commit_piggyback;
+pub mod commits;
 pub mod corruption;
 pub mod disks;
 pub mod gc;

@@ -119,10 +119,13 @@ impl Peer for PeerService {
         }
         let commands = CommandBatch::from_wire(&request)
             .ok_or_else(|| Status::data_loss("holdfast: command batch checksum mismatch"))?;
-        let proposed = self
-            .writes
-            .propose_forwarded(commands, (request.term, request.propose_by_ms), request.is_urgent, deadline)
-            .await;
+        let proposing =
+            self.writes.propose_forwarded(commands, (request.term, request.propose_by_ms), request.is_urgent, deadline);
+        let proposed = tokio::select! {
+            biased;
+            proposed = proposing => proposed,
+            never = self.member.replica().notify_syncs(), if request.wants_notices => never,
+        };
         proposed.map(Response::new).map_err(grpc_status::from_proposal_error)
     }
 
@@ -144,7 +147,10 @@ impl Peer for PeerService {
         let member = self.member.peers().check(request.envelope.as_ref())?;
         let deadline = self.deadline(&metadata);
         self.member.peers().serving_followers().record_request(member);
-        let position = self.member.read_index_for(member, request.raft_term, deadline).await?;
+        let mut position = self.member.read_index_for(member, request.raft_term, deadline).await?;
+        if request.is_without_unsynced {
+            position = self.member.replica().without_unsynced(position).await.unwrap_or(position);
+        }
         // The member list is current, because leadership was just confirmed. A removed member gets no more entries and
         // would wait in vain.
         if !self.member.replica().has_member(member) {
@@ -161,7 +167,7 @@ impl Peer for PeerService {
         request: Request<peer::SavedTermRequest>,
     ) -> Result<Response<peer::SavedTermResponse>, Status> {
         self.member.peers().check(request.get_ref().envelope.as_ref())?;
-        Ok(Response::new(peer::SavedTermResponse { raft_term: self.member.replica().saved_term() }))
+        Ok(Response::new(self.member.replica().saved_position()))
     }
 
     async fn check_leader(

@@ -1,7 +1,8 @@
 //! Confirms the leader for linearizable reads (Raft dissertation, §6.4), without a clock.
 //!
 //! A member saves a term before it votes in it. So if a quorum reports the leader's term after a read has arrived, no
-//! later leader was elected before that read, and the leader's commit index covers all acknowledged writes.
+//! later leader was elected before that read. The leader's commit index and its notices (`transport/early_commit.rs`)
+//! then cover all acknowledged writes.
 //!
 //! openraft confirms by heartbeats, of which it has only one in flight to each follower, so a read would first wait for
 //! the last one. The leader therefore queries the terms itself, in rounds that may overlap. openraft decides whenever
@@ -13,6 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use holdfast_base::env::{mutant_active, sometimes};
@@ -64,14 +66,15 @@ impl Claim {
 }
 
 impl Replica {
-    /// The log position that a linearizable read must wait for, after a round of heartbeats. Concurrent calls share the
-    /// rounds, so one may take two round trips.
+    /// The log position for which a linearizable read must call [`Replica::wait_decided`], after a round of heartbeats.
+    /// Concurrent calls share the rounds, so one may take two round trips.
     pub async fn read_index(&self) -> Result<LogId, ReadIndexError> {
         if mutant_active!(StaleReadIndex) && self.is_leader() {
             return Ok(self.applied());
         }
+        let notified = self.peers.sync_notices().newest_sent();
         match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
-            Ok(linearizer) => Ok(convert::log_id(linearizer.read_log_id().log_id())),
+            Ok(linearizer) => Ok(notified.max(convert::log_id(linearizer.read_log_id().log_id()))),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 Err(ReadIndexError::NotLeader { leader: forward.leader_id.map(MemberId) })
             }
@@ -88,15 +91,17 @@ impl Replica {
     /// `term` is the saved term of a follower after its reads arrived, and counts as its answer. So with three voters,
     /// a follower's request needs no round.
     pub async fn read_index_for(&self, member: MemberId, term: u64) -> Result<LogId, ReadIndexError> {
+        let notified = self.peers.sync_notices().newest_sent();
         // Safety does not depend on this check. It ends reads once heartbeats go unanswered, as it does writes.
         let claim = if self.is_live_leader() { read_core(&self.raft, Claim::of).await.flatten() } else { None };
         let Some(Claim { committed, voter_sets }) = claim else { return self.read_index().await };
+        let position = committed.max(notified);
         let mut confirmed = vec![self.peers.member_id().0];
         if term == committed.term {
             confirmed.push(member.0);
             if is_quorum(&confirmed, &voter_sets) || mutant_active!(MinorityConfirmsRead) {
                 sometimes!(ReadConfirmedByRequest);
-                return Ok(committed);
+                return Ok(position);
             }
         }
         let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
@@ -105,10 +110,11 @@ impl Replica {
         let by_queries = async {
             while !is_quorum(&confirmed, &voter_sets) && !mutant_active!(StaleReadIndex) {
                 let answer = answers.next().await?;
-                let answer = answer.filter(|(_, term)| *term == committed.term || mutant_active!(AnyTermConfirmsRead));
+                let is_same = |term| term == committed.term || mutant_active!(AnyTermConfirmsRead);
+                let answer = answer.filter(|(_, saved)| is_same(saved.raft_term));
                 confirmed.extend(answer.map(|(voter, _)| voter));
             }
-            Some(committed)
+            Some(position)
         };
         let mut by_queries = std::pin::pin!(by_queries.fuse());
         if let Ok(Some(position)) = rt::timeout(self.leader_timeout / FALLBACK_DIVISOR, &mut by_queries).await {
@@ -121,8 +127,24 @@ impl Replica {
         }
     }
 
+    /// Lowers a read index of this leader by the entries of notices that their receivers have not synced, so that a
+    /// read does not wait for their disks. `None` unless all of them answer.
+    pub async fn without_unsynced(&self, position: LogId) -> Option<LogId> {
+        let Claim { committed, voter_sets } = read_core(&self.raft, Claim::of).await??;
+        let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
+        let committed_at_most = async |(follower, notified): (u64, LogId)| {
+            let (_, saved) = self.query_term(follower, &voters).await?;
+            // A later leader may have truncated its log.
+            let index = saved.synced_index.filter(|_| saved.raft_term == notified.term)?;
+            Some(notified.min(LogId { index, ..notified }))
+        };
+        let notices = self.peers.sync_notices().sent_after(committed);
+        let early: Option<Vec<_>> = join_all(notices.into_iter().map(committed_at_most)).await.into_iter().collect();
+        Some(early?.into_iter().fold(committed, LogId::max).min(position))
+    }
+
     /// The voter and its saved term. The query goes on if the result is dropped: a canceled call costs another message.
-    async fn query_term(&self, voter: u64, voters: &BTreeSet<u64>) -> Option<(u64, u64)> {
+    async fn query_term(&self, voter: u64, voters: &BTreeSet<u64>) -> Option<(u64, peer::SavedTermResponse)> {
         let slot = self.peers.term_queries().slots_of(voter, voters).try_acquire_owned().ok()?;
         let mut client = self.peers.forwarding_client(MemberId(voter)).ok()?;
         let request = peer::SavedTermRequest { envelope: Some(self.peers.envelope(voter)) };
@@ -130,7 +152,7 @@ impl Replica {
         rt::spawn(async move {
             let _slot = slot;
             if let Ok(Ok(response)) = rt::timeout(timeout, client.saved_term(request)).await {
-                let _round_has_ended = sender.send(response.into_inner().raft_term);
+                let _round_has_ended = sender.send(response.into_inner());
             } else {
                 drop(sender);
                 // With the slot, so that not every round connects to a member that is down.
@@ -138,6 +160,13 @@ impl Replica {
             }
         });
         Some((voter, term.await.ok()?))
+    }
+
+    /// The answer to a leader's query.
+    pub fn saved_position(&self) -> peer::SavedTermResponse {
+        // Before the term, which is saved before any truncation.
+        let synced = self.log.last_synced().max(self.log.purged()).unwrap_or_default();
+        peer::SavedTermResponse { raft_term: self.saved_term(), synced_index: Some(synced.index) }
     }
 
     /// This member has granted no vote and acknowledged no entry in a later term.

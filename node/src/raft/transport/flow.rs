@@ -171,6 +171,10 @@ impl Flow {
         self.inner.window_freed.notify_one();
     }
 
+    pub fn unanswered_bytes(&self) -> u64 {
+        self.inner.sent.lock().bytes()
+    }
+
     pub fn is_all_answered(&self) -> bool {
         self.inner.sent.lock().unanswered.is_empty()
     }

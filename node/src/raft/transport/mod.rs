@@ -2,7 +2,7 @@
 //! connections.
 //!
 //! ```text
-//!   replication   append_stream.rs, flow.rs, commit_piggyback.rs, follower_backlog.rs, heartbeat.rs
+//!   replication   append_stream.rs, flow.rs, commit_piggyback.rs, early_commit.rs, follower_backlog.rs, heartbeat.rs
 //!   each peer     peer_urls.rs, reachability.rs, member_secrets.rs, wall_clocks.rs
 //!   errors        peer_error.rs: members act on the kind of an error, never on its text
 //! ```
@@ -11,6 +11,7 @@
 
 mod append_stream;
 mod commit_piggyback;
+pub(super) mod early_commit;
 mod flow;
 mod follower_backlog;
 mod heartbeat;

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use super::commit_piggyback::ServingFollowers;
+use super::early_commit::SyncNotices;
 use super::follower_backlog::FollowerBacklog;
 use super::member_secrets::MemberSecrets;
 use super::peer_urls::PeerUrls;
@@ -76,6 +77,7 @@ struct Inner {
     acknowledged: Arc<Acknowledged>,
     follower_backlog: FollowerBacklog,
     serving_followers: ServingFollowers,
+    sync_notices: SyncNotices,
     term_queries: TermQueries,
     secrets: MemberSecrets,
     wall_clocks: WallClocks,
@@ -101,6 +103,7 @@ impl PeerPool {
             acknowledged,
             follower_backlog: FollowerBacklog::default(),
             serving_followers: ServingFollowers::default(),
+            sync_notices: SyncNotices::default(),
             term_queries: TermQueries::default(),
             secrets: MemberSecrets::generate(),
             wall_clocks: WallClocks::default(),
@@ -149,6 +152,10 @@ impl PeerPool {
 
     pub fn serving_followers(&self) -> &ServingFollowers {
         &self.inner.serving_followers
+    }
+
+    pub(crate) fn sync_notices(&self) -> &SyncNotices {
+        &self.inner.sync_notices
     }
 
     pub(crate) fn term_queries(&self) -> &TermQueries {

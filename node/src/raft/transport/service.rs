@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::early_commit::EarlyCommits;
 use super::flow::ANSWER_TIMEOUT;
 use super::heartbeat;
 use super::peers::PeerPool;
@@ -91,6 +92,27 @@ impl RaftService {
         offer.last_log.map(convert::log_id_from_wire) <= committed.min(own_checkpoint.meta.last_log_id)
     }
 
+    /// The appends of a stream, with their sizes. Its notices go to `early_commits`.
+    fn appends_in(
+        &self,
+        messages: Streaming<peer::AppendRequest>,
+        early_commits: EarlyCommits,
+    ) -> impl Stream<Item = Result<(AppendEntriesRequest<TypeConfig>, usize), Status>> + use<> {
+        let (peers, metrics) = (self.peers.clone(), self.metrics.clone());
+        let decode = move |message: peer::AppendRequest| {
+            let (sender, bytes) = (peers.check(message.envelope.as_ref())?, message.encoded_len());
+            peers.record_leader_message(sender.0, message.vote.map_or(0, |vote| vote.term));
+            metrics.received(&sender.to_string(), bytes as u64);
+            let leader_synced = message.leader_synced;
+            let request = convert::append_from_wire(message).map_err(invalid_message)?;
+            let Some(last) = leader_synced else { return Ok(Some((request, bytes))) };
+            early_commits.record_notice(request.vote, last.into());
+            Ok(None)
+        };
+        let messages = messages.take_until(self.entry_gate.clone().closed());
+        messages.filter_map(move |message| futures::future::ready(message.and_then(&decode).transpose()))
+    }
+
     fn vote_request(&self, message: peer::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
         self.admit(message.envelope.as_ref())?;
         let mut request = VoteRequest::new(
@@ -152,18 +174,11 @@ impl RaftApi for RaftService {
         request: Request<Streaming<peer::AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         self.entry_gate.check_open()?;
-        let (peers, metrics) = (self.peers.clone(), self.metrics.clone());
-        let data_dir_id = self.data_dir_id();
+        let (data_dir_id, early_commits) = (self.data_dir_id(), EarlyCommits::new());
         let (rejection_sender, rejection) = tokio::sync::oneshot::channel();
         let mut rejected = Some(rejection_sender);
         // An invalid message ends the stream with an error, after the responses to earlier ones.
-        let messages = request.into_inner().take_until(self.entry_gate.clone().closed()).map(move |message| {
-            let message = message?;
-            let (sender, bytes) = (peers.check(message.envelope.as_ref())?, message.encoded_len());
-            peers.record_leader_message(sender.0, message.vote.map_or(0, |vote| vote.term));
-            metrics.received(&sender.to_string(), bytes as u64);
-            convert::append_from_wire(message).map(|request| (request, bytes)).map_err(invalid_message)
-        });
+        let messages = self.appends_in(request.into_inner(), early_commits.clone());
         let (entry_gate, suspicion) = (self.entry_gate.clone(), Arc::clone(&self.suspicion));
         let messages = messages.then(move |message| {
             let (entry_gate, suspicion) = (entry_gate.clone(), Arc::clone(&suspicion));
@@ -188,20 +203,23 @@ impl RaftApi for RaftService {
             futures::future::ready(request)
         });
         let (corrupt_entries, committed) = (self.corrupt_entries.clone(), self.committed.clone());
-        let open_stream = self.suspicion.open_stream();
+        let (open_stream, committing) = (self.suspicion.open_stream(), early_commits.clone().run(self.raft.clone()));
         let answers = self.raft.stream_append(Box::pin(requests)).then(move |result| {
             let _lives_with_the_stream = &open_stream;
             let (corrupt_entries, apply_wait_us) = (corrupt_entries.clone(), committed.apply_wait().as_micros() as u64);
+            let early_commits = early_commits.clone();
             async move {
                 let result = result.map_err(stopped)?;
                 if let Ok(Some(matched)) = &result {
                     corrupt_entries.wait_whole_through(matched.index).await;
+                    early_commits.record_acknowledgement(convert::log_id(matched));
                 }
-                Ok(peer::AppendResponse { data_dir_id, apply_wait_us, ..convert::append_result_to_wire(&result) })
+                let response = convert::append_result_to_wire(&result);
+                Ok(peer::AppendResponse { data_dir_id, apply_wait_us, takes_notices: true, ..response })
             }
         });
         let last = futures::stream::once(rejection).filter_map(|reason| futures::future::ready(reason.ok().map(Err)));
-        Ok(Response::new(Box::pin(answers.chain(last))))
+        Ok(Response::new(Box::pin(answers.take_until(committing).chain(last))))
     }
 
     async fn append(&self, request: Request<peer::AppendRequest>) -> Result<Response<peer::AppendResponse>, Status> {

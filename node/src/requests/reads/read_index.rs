@@ -1,8 +1,9 @@
 //! Linearizable reads, with one ReadIndex request for all that wait.
 //!
-//! In a *round*, the leader has a quorum confirm it and returns its commit index (`raft/election/confirmation.rs`). The
-//! readers then wait until their own state has applied it. A read never uses a round that began before it arrived, so
-//! on a long link several rounds overlap (`requests/pipeline.rs`).
+//! In a *round*, the leader has a quorum confirm it and returns the last entry that any member may have committed
+//! (`raft/election/confirmation.rs`). The readers then wait until their own state has it, or an entry of a later term.
+//! A read never uses a round that began before it arrived, so on a long link several rounds overlap
+//! (`requests/pipeline.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +18,15 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::member::{Deadline, RequestError, with_timeout};
-use crate::raft::{PeerError, RaftStatusWatcher};
+use crate::raft::{PeerError, RaftStatusWatcher, RaftStopped};
 use crate::requests::Reads;
 use crate::requests::pipeline::Pipeline;
 
 const QUEUED_READS_MAX: usize = 65_536;
 /// Timeout of a ReadIndex request.
 const ROUND_TIMEOUT_MS: u64 = 500;
+/// A round whose index is not applied after this time may be waiting for a follower's disk.
+const SLOW_APPLY_TIME: Duration = Duration::from_millis(30);
 
 struct PendingRead {
     deadline: Deadline,
@@ -207,24 +210,52 @@ async fn run_round(reads: &Reads, until: Deadline) -> Result<(), RequestError> {
         reads.member.replica().applied()
     } else {
         sometimes!(ReadOnFollower);
-        index_from_leader(reads, deadline).await?
+        index_from_leader(reads, IndexKind::Immediate, deadline).await?
     };
     if reads.health.has(Condition::SpacePaused) && reads.member.replica().applied().index < position.index {
         return Err(RequestError::Paused);
     }
-    // Do not request a new index on timeout: it would only be higher.
-    let applied = rt::timeout(until.remaining(), reads.member.replica().wait_applied(position.index)).await;
+    let applied = rt::timeout(until.remaining(), wait_for_index(reads, position)).await;
     applied.map_err(|_elapsed| RequestError::DeadlineExceeded)??;
     let mut confirmed_at = reads.read_index_queue.confirmed_at.lock();
     *confirmed_at = confirmed_at.max(Some(started_at));
     Ok(())
 }
 
-async fn index_from_leader(reads: &Reads, deadline: Deadline) -> Result<LogId, RequestError> {
+/// A read index may include entries that are not committed (`raft/transport/early_commit.rs`). If they are late, one
+/// query finds out whether a lower index suffices. A further one could only return a higher index.
+async fn wait_for_index(reads: &Reads, position: LogId) -> Result<(), RaftStopped> {
+    let replica = reads.member.replica();
+    let lowered = async {
+        rt::sleep(SLOW_APPLY_TIME).await;
+        let lower = if replica.is_leader() {
+            Box::pin(replica.without_unsynced(position)).await
+        } else {
+            let deadline = Deadline::after_ms(ROUND_TIMEOUT_MS);
+            Box::pin(index_from_leader(reads, IndexKind::WithoutUnsynced, deadline)).await.ok()
+        };
+        replica.wait_decided(lower.unwrap_or(position)).await
+    };
+    tokio::select! {
+        biased;
+        result = replica.wait_decided(position) => result,
+        result = lowered => result,
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IndexKind {
+    Immediate,
+    /// The leader first queries its followers.
+    WithoutUnsynced,
+}
+
+async fn index_from_leader(reads: &Reads, kind: IndexKind, deadline: Deadline) -> Result<LogId, RequestError> {
     let leader = reads.member.replica().leader().ok_or(RequestError::NoLeader)?;
     let request = peer::ReadIndexRequest {
         envelope: Some(reads.member.peers().envelope(leader.0)),
         raft_term: reads.member.replica().confirming_term(leader),
+        is_without_unsynced: kind == IndexKind::WithoutUnsynced,
     };
     let mut client = reads.member.client_of(leader)?;
     let call = rt::timeout(deadline.remaining(), client.read_index(with_timeout(request, deadline)));
@@ -263,7 +294,7 @@ impl Reads {
         let read_index = if self.member.replica().is_leader() {
             self.member.read_index_as_leader(deadline).await
         } else {
-            index_from_leader(self, deadline).await
+            index_from_leader(self, IndexKind::Immediate, deadline).await
         };
         read_index.map(drop)
     }

@@ -1,6 +1,6 @@
 //! Both sides of writes that a member forwards to the leader.
 
-use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use super::batcher::{answer_of, earliest_propose_by, is_applying};
 use super::queue::{Answer, CommandBatch, Lane, PendingProposal, ProposalOrigin, ProposalResult, command_count};
 use crate::apply::{PartOutcome, PendingPart};
-use crate::member::{Deadline, RequestError, WriteDeadlines, with_timeout};
+use crate::member::{Deadline, Member, RequestError, WriteDeadlines, with_timeout};
 use crate::net;
 use crate::raft::PeerError;
 use crate::requests::Writes;
@@ -24,6 +24,8 @@ use crate::requests::Writes;
 /// Maximum wait of a committed write for the local state. A leader may take more than a second to send entries again
 /// after other members were paused.
 const CATCH_UP_MAX: Duration = Duration::from_millis(5000);
+/// Over a shorter link, notices of the leader's syncs cost more than they save (`raft/transport/early_commit.rs`).
+const FAR_ROUND_TRIP_MIN: Duration = Duration::from_micros(500);
 /// Outcomes in one response. Far below the limit for messages between members, which would fail all of them.
 const OUTCOMES_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Outcomes up to this size are always sent.
@@ -92,11 +94,34 @@ fn forwarded_request(
 ) -> peer::ProposeRequest {
     let header = Batch { parts: vec![part.header(command_count(units))], ..Batch::default() };
     let commands = CommandBatch::concat(&header, units.iter().map(|unit| &unit.commands));
+    let round_trip = writes.member.applier().batch_limit.shortest_round_trip();
+    let is_far = round_trip.is_none_or(|round_trip| round_trip >= FAR_ROUND_TRIP_MIN);
     peer::ProposeRequest {
         term,
         propose_by_ms: writes.member.clocks().to_leader_ms(term, earliest_propose_by(units, deadline)),
+        wants_notices: is_far && writes.member.replica().may_request_notices(),
         ..commands.into_wire()
     }
+}
+
+/// Calls the leader, and records its clock and the round trip. Does not keep the member from stopping.
+fn propose(
+    member: &Arc<Member>,
+    leader: MemberId,
+    request: peer::ProposeRequest,
+    deadline: Deadline,
+) -> Result<impl Future<Output = Result<ProposeResponse, Status>> + use<>, RequestError> {
+    let (mut client, member) = (member.client_of(leader)?, Arc::downgrade(member));
+    Ok(async move {
+        let (term, sent_at) = (request.term, rt::now());
+        let response = client.propose(with_timeout(request, deadline)).await?.into_inner();
+        if let Some(member) = member.upgrade() {
+            member.clocks().record_leader(term, response.leader_clock_ms);
+            let round_trip = rt::elapsed_since(sent_at).saturating_sub(Duration::from_micros(response.held_us));
+            member.applier().batch_limit.record_forward(Duration::from_micros(response.commit_time_us), round_trip);
+        }
+        Ok(response)
+    })
 }
 
 /// Sends the units to the leader. Their outcomes come from this member's own apply: as with etcd, clients can read
@@ -119,16 +144,21 @@ pub(super) async fn forward(
         is_urgent: lane == Lane::Urgent,
         ..forwarded_request(writes, &part, units, term, deadline)
     };
-    let (mut client, sent_at) = (member.client_of(leader)?, rt::now());
-    let call = rt::timeout(deadline.remaining(), client.propose(with_timeout(request, deadline)));
-    let mut call = pin!(member.unless_replaced(leader, call.boxed()));
+    let wants_notices = request.wants_notices;
+    let mut call = rt::timeout(deadline.remaining(), propose(member, leader, request, deadline)?).boxed();
     let called = tokio::select! {
         biased;
         outcome = part.outcome() => match outcome {
-            PartOutcome::Unknown => call.await,
-            outcome => return answer_of(outcome),
+            PartOutcome::Unknown => member.unless_replaced(leader, call).await,
+            outcome => {
+                // If notices are sent, the outcome comes first, and no response would ever be recorded.
+                if wants_notices {
+                    rt::spawn(call);
+                }
+                return answer_of(outcome);
+            }
         },
-        called = &mut call => called,
+        called = member.unless_replaced(leader, &mut call) => called,
     };
     if mutant_active!(ForwardedWriteRetried) && !matches!(called, Some(Ok(Ok(_)))) {
         return Err(RequestError::NotLeader { leader: None });
@@ -137,10 +167,6 @@ pub(super) async fn forward(
     let _slot = writes.queue(lane).release_slot();
     let (answer, wait) = match called {
         Some(Ok(Ok(response))) => {
-            let response = response.into_inner();
-            member.clocks().record_leader(term, response.leader_clock_ms);
-            let round_trip = rt::elapsed_since(sent_at).saturating_sub(Duration::from_micros(response.held_us));
-            member.applier().batch_limit.record_forward(Duration::from_micros(response.commit_time_us), round_trip);
             if response.is_late {
                 return Err(RequestError::DeadlineExceeded);
             }

@@ -46,6 +46,7 @@ probes! {
     UnreadableEntrySkipped "a follower lacked an entry that is corrupt on the leader"
     // ---- agreement ----
     CommitPiggybacked "a commit index waited for the next append"
+    CommittedEarly "a follower committed an entry after the leader's notice of its sync"
     VoteRejected "a vote was rejected"
     PreVoteRejected "a pre-vote was rejected"
     LeaderSuspected "a majority suspected the leader"

@@ -12,8 +12,8 @@ use holdfast_store::state::command;
 use madsim::time::sleep;
 use prost::Message as _;
 
-use super::basic::{Acked, put_many, read};
-use super::overload::put;
+use crate::scenarios::basic::{Acked, put_many, read};
+use crate::scenarios::overload::put;
 use crate::under_many_seeds;
 
 const KEY: &str = "burst";

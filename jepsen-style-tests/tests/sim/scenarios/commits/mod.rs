@@ -1,0 +1,4 @@
+//! How followers learn of commits.
+
+pub mod early;
+mod piggyback;
