@@ -57,8 +57,12 @@ impl Client {
         // Calls before the end test that the other regions reject them; the final reads must succeed.
         let is_stray = regions.len() > 1 && !self.context.is_over() && self.below(ANY_REGION_SPARSENESS) == 0;
         let region = if is_stray { self.index(regions.len()) } else { self.context.primary.load(Ordering::Relaxed) };
-        // The final reads are the reference for what the agents have answered.
-        let agents = if self.context.is_over() { 0 } else { regions[region].agents().len() };
+        if self.context.is_over() {
+            // No agent, because the final reads are the reference for its answers, and no node that was removed.
+            let members = regions[region].data_members();
+            return (region, Server::Node(members[self.index(members.len())]));
+        }
+        let agents = regions[region].agents().len();
         if agents > 0 && self.below(DIRECT_CALL_SPARSENESS) != 0 {
             return (region, Server::Agent(self.index(agents)));
         }
