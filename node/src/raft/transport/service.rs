@@ -174,7 +174,8 @@ impl RaftApi for RaftService {
         request: Request<Streaming<peer::AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         self.entry_gate.check_open()?;
-        let (data_dir_id, early_commits) = (self.data_dir_id(), EarlyCommits::new());
+        let data_dir_id = self.data_dir_id();
+        let early_commits = EarlyCommits::new();
         let (rejection_sender, rejection) = tokio::sync::oneshot::channel();
         let mut rejected = Some(rejection_sender);
         // An invalid message ends the stream with an error, after the responses to earlier ones.
@@ -203,7 +204,8 @@ impl RaftApi for RaftService {
             futures::future::ready(request)
         });
         let (corrupt_entries, committed) = (self.corrupt_entries.clone(), self.committed.clone());
-        let (open_stream, committing) = (self.suspicion.open_stream(), early_commits.clone().run(self.raft.clone()));
+        let open_stream = self.suspicion.open_stream();
+        let committing = early_commits.clone().run(self.raft.clone());
         let answers = self.raft.stream_append(Box::pin(requests)).then(move |result| {
             let _lives_with_the_stream = &open_stream;
             let (corrupt_entries, apply_wait_us) = (corrupt_entries.clone(), committed.apply_wait().as_micros() as u64);
