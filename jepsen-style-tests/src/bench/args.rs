@@ -1,5 +1,6 @@
 //! Command line of the benchmarks.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ pub struct Cli {
 pub enum BenchCommand {
     /// Every feature through every interface, with and without TLS and users, at two sizes: the worst ratios first
     #[command(mut_arg("seed", |seed| seed.default_value(rand::random::<u32>().to_string()).hide_default_value(true)))]
+    #[command(mut_arg("seed", |seed| seed.help("Seed of keys, values and request order [default: a random one]")))]
     Features(super::features::FeatureArgs),
     /// What the archive, the scrub, idempotency keys or a large state cost clients: short runs with it and without
     Overhead(overhead::OverheadArgs),
@@ -101,7 +103,7 @@ pub struct BenchSetup {
     pub seed: u64,
     /// Threads of the load generator [default: one per core]
     #[arg(long)]
-    pub threads: Option<usize>,
+    pub threads: Option<NonZeroUsize>,
     /// The holdfast binary [default: the one beside this program]
     #[arg(long, env = "HOLDFAST_BENCH_HOLDFAST", value_name = "FILE")]
     pub holdfast: Option<PathBuf>,

@@ -17,6 +17,8 @@ pub enum BenchError {
     NoServer { what: &'static str, hint: &'static str },
     #[error("unknown workload: {name}; use one of {known}")]
     UnknownWorkload { name: String, known: String },
+    #[error("nothing to measure: none of these features has one of these interfaces")]
+    NoCase,
     #[error("program is a script: {}, its CPU time is not the server's; name the binary", path.display())]
     Wrapper { path: PathBuf },
     #[error("server exited: {name} ({status}); the end of its log:\n{log}")]

@@ -52,6 +52,7 @@ mod table;
 mod target;
 mod watchers;
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -77,7 +78,10 @@ pub fn main() -> ExitCode {
         Some(BenchCommand::Features(args)) => &args.setup,
         Some(BenchCommand::NullServer { .. }) | None => &cli.args.setup,
     };
-    let threads = setup.threads.unwrap_or_else(host::machine::cores);
+    if let Err(error) = check_json_path(setup) {
+        return failed(&error);
+    }
+    let threads = setup.threads.map_or_else(host::machine::cores, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
@@ -121,6 +125,13 @@ async fn until_signalled(benchmark: impl Future<Output = Result<u64, BenchError>
         _ = hang_up.recv() => Err(BenchError::Interrupted),
         done = benchmark => done,
     }
+}
+
+/// A wrong path must not cost the whole run. The file may be in the folder for the data, which is created later.
+fn check_json_path(setup: &BenchSetup) -> Result<(), BenchError> {
+    let parent = setup.json.as_deref().and_then(Path::parent).filter(|parent| !parent.as_os_str().is_empty());
+    let Some(path) = parent.filter(|parent| !setup.folder.starts_with(parent)) else { return Ok(()) };
+    path.read_dir().map(drop).map_err(|source| BenchError::File { path: path.to_owned(), source })
 }
 
 /// Prints the tables. With `--json`, also writes every run to that file.

@@ -1,5 +1,6 @@
 //! Short runs of the benchmarks.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -76,6 +77,32 @@ fn pages_watchers_and_idle_cluster_are_measured() {
     assert_eq!(watchers["operations"], 4 * 10, "{watchers}");
     assert!(idle["server_cpu_s"].as_f64() > Some(0.0), "{idle}");
     assert!(counter["acknowledged_puts"].as_u64() > Some(0), "{counter}");
+}
+
+#[test]
+fn every_feature_is_measured_through_every_interface() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let record = bench("features --only holdfast --keys 2000 --security plain --rounds 1 --seconds 0", folder.path());
+    let runs = record["runs"].as_array().expect("runs");
+    assert!(runs.iter().all(|run| run["rate"]["Ok"].as_f64() > Some(0.0)), "{record}");
+    let interfaces = BTreeSet::from_iter(runs.iter().map(|run| run["case"]["interface"].to_string()));
+    assert_eq!(interfaces.len(), 6, "{interfaces:?}");
+}
+
+#[test]
+fn invalid_options_fail_before_a_server_starts() {
+    for (options, error) in [
+        ("--threads 0", "--threads"),
+        ("--feature HashKV --interface json", "nothing to measure"),
+        ("--json /no/folder/results.json", "/no/folder"),
+    ] {
+        let holdfast = holdfast_bin().display().to_string();
+        let start =
+            ["features", "--only", "holdfast", "--holdfast", &holdfast, "--folder", env!("CARGO_TARGET_TMPDIR")];
+        let args: Vec<_> = start.into_iter().chain(options.split(' ')).map(str::to_owned).collect();
+        let output = run(Path::new(env!("CARGO_BIN_EXE_bench")), &args, "", TIMEOUT).combined_output();
+        assert!(output.contains(error) && !output.contains("filling"), "{output}");
+    }
 }
 
 #[test]

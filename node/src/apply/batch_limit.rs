@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_base::rt::{self, Instant, RecentMin};
+use holdfast_base::rt::{self, Instant, RecentTimes};
 use parking_lot::Mutex;
 
 /// An entry may take this long in apply, however fast commits are. The fixed cost of shorter ones lowers throughput.
@@ -49,7 +49,7 @@ struct Averages {
     commit_time: Duration,
     /// To the leader.
     round_trip: Duration,
-    shortest_round_trip: RecentMin,
+    round_trips: RecentTimes<1>,
 }
 
 impl BatchLimit {
@@ -98,12 +98,12 @@ impl BatchLimit {
     pub fn record_forward(&self, commit_time: Duration, round_trip: Duration) {
         let mut averages = self.0.lock();
         (averages.commit_time, averages.round_trip) = (commit_time, average(averages.round_trip, round_trip));
-        averages.shortest_round_trip.record(round_trip, rt::now());
+        averages.round_trips.record(round_trip, rt::now());
     }
 
     /// Of recent forwarded batches.
     pub fn shortest_round_trip(&self) -> Option<Duration> {
-        self.0.lock().shortest_round_trip.get()
+        self.0.lock().round_trips.shortest()
     }
 
     /// Full batches that keep apply busy. A far follower needs more of them. Larger ones would delay P0 on all members.

@@ -16,7 +16,7 @@
 
 use std::time::Duration;
 
-use holdfast_base::rt::{Instant, RecentMin};
+use holdfast_base::rt::{Instant, RecentTimes};
 
 /// The processor time that a batch costs its members, roughly. Batches do not overlap more closely.
 const BATCH_COST: Duration = Duration::from_micros(500);
@@ -25,12 +25,12 @@ const IN_FLIGHT_MAX: u32 = 16;
 #[derive(Debug)]
 pub struct Pipeline {
     last_start: Instant,
-    shortest_flight: RecentMin,
+    flights: RecentTimes<1>,
 }
 
 impl Pipeline {
     pub fn new(now: Instant) -> Self {
-        Self { last_start: now, shortest_flight: RecentMin::default() }
+        Self { last_start: now, flights: RecentTimes::default() }
     }
 
     pub fn record_start(&mut self, now: Instant) {
@@ -39,7 +39,7 @@ impl Pipeline {
 
     /// Not for a failure, which may take no time at all.
     pub fn record_success(&mut self, started_at: Instant, now: Instant) {
-        self.shortest_flight.record(now - started_at, now);
+        self.flights.record(now - started_at, now);
     }
 
     /// How long the next batch must wait. `None`: until one of those in flight has ended.
@@ -47,7 +47,7 @@ impl Pipeline {
         if in_flight == 0 {
             return Some(Duration::ZERO);
         }
-        let flight = self.shortest_flight.get()?;
+        let flight = self.flights.shortest()?;
         let distance = (flight / IN_FLIGHT_MAX).max(BATCH_COST);
         let fits = distance.saturating_mul(in_flight as u32 + 1) <= flight;
         fits.then(|| distance.saturating_sub(now - self.last_start))

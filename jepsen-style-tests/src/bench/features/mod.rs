@@ -125,7 +125,7 @@ fn cases(args: &FeatureArgs) -> Result<Vec<Case>, BenchError> {
         (args.features.is_empty() || args.features.iter().any(|word| case.feature.name.contains(word)))
             && (args.interfaces.is_empty() || args.interfaces.contains(&case.interface))
     };
-    Ok(all.filter(is_selected).collect())
+    Some(Vec::from_iter(all.filter(is_selected))).filter(|cases| !cases.is_empty()).ok_or(BenchError::NoCase)
 }
 
 async fn run_setting(
@@ -138,7 +138,7 @@ async fn run_setting(
     let keys = Arc::new(Keys::new(setting.keys, args.setup.seed));
     let mut sites = Vec::new();
     for contender in contenders {
-        eprintln!("bench: filling {} with {setting:?}", contender.label);
+        eprintln!("bench: filling {} with {}", contender.label, setting.name());
         let mut site = Site::start(contender, folder.path(), setting.security, &keys).await?;
         site.pause();
         sites.push(site);

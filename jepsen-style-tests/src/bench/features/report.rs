@@ -64,7 +64,7 @@ fn row(runs: &[FeatureRun], case: Case, settings: &[Setting]) -> (f64, Vec<Strin
 }
 
 impl Setting {
-    fn name(&self) -> String {
+    pub(super) fn name(&self) -> String {
         format!("{} keys{}", self.keys, if self.security == Security::Secure { ", secure" } else { "" })
     }
 }

@@ -82,7 +82,7 @@ async fn history_names_who_changed_a_key_and_from_what() {
     expect(&scene.ctl_as("ann", "history filler/0/0000000"), 1, &["permission denied"]);
     let newest = scene.ctl("history config/db --limit 1 --keys-only");
     expect_lines(&newest, &[&["deleted"]]);
-    expect(&newest, 0, &["--limit 0 shows all"]);
+    expect(&newest, 0, &["--limit 0 shows more"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

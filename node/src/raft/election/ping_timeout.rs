@@ -14,44 +14,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_base::rt::Instant;
+use holdfast_base::rt::{Instant, RecentTimes};
 use holdfast_base::types::MemberId;
 
 use crate::raft::Timing;
 
-const ANSWERS_PERIOD: Duration = Duration::from_secs(5);
-const FALSE_SUSPICIONS_PERIOD: Duration = Duration::from_secs(300);
-
-/// The longest of the times that were recorded in the last one or two periods.
-struct RecentMax {
-    period: Duration,
-    /// The start of a period and its longest time, the newest first.
-    periods: [Option<(Instant, Duration)>; 2],
-}
-
-impl RecentMax {
-    fn new(period: Duration) -> Self {
-        Self { period, periods: [None; 2] }
-    }
-
-    fn record(&mut self, time: Duration, now: Instant) {
-        match &mut self.periods[0] {
-            Some((start, longest)) if now - *start < self.period => *longest = time.max(*longest),
-            _ => self.periods = [Some((now, time)), self.periods[0]],
-        }
-    }
-
-    fn get(&self, now: Instant) -> Option<Duration> {
-        let recent = self.periods.iter().flatten().filter(|(start, _)| now - *start < 2 * self.period);
-        recent.map(|(_, longest)| *longest).max()
-    }
-}
+const ANSWERS_PERIOD_S: u64 = 5;
+const FALSE_SUSPICIONS_PERIOD_S: u64 = 300;
 
 pub(super) struct PingTimeout {
     shortest: Duration,
     election_timeout: Duration,
-    answers: BTreeMap<MemberId, RecentMax>,
-    false_suspicions: RecentMax,
+    answers: BTreeMap<MemberId, RecentTimes<ANSWERS_PERIOD_S>>,
+    false_suspicions: RecentTimes<FALSE_SUSPICIONS_PERIOD_S>,
 }
 
 impl PingTimeout {
@@ -60,15 +35,15 @@ impl PingTimeout {
             shortest: timing.ping_timeout_min(),
             election_timeout: timing.election(),
             answers: BTreeMap::new(),
-            false_suspicions: RecentMax::new(FALSE_SUSPICIONS_PERIOD),
+            false_suspicions: RecentTimes::default(),
         }
     }
 
     /// An answer after an election timeout ends an outage, and shows nothing about the usual delay.
     pub fn record_answer(&mut self, member: MemberId, took: Duration, now: Instant) {
-        self.answers.retain(|_, answers| answers.get(now).is_some());
+        self.answers.retain(|_, answers| answers.longest(now).is_some());
         if took < self.election_timeout {
-            self.answers.entry(member).or_insert_with(|| RecentMax::new(ANSWERS_PERIOD)).record(took, now);
+            self.answers.entry(member).or_default().record(took, now);
         }
     }
 
@@ -78,9 +53,9 @@ impl PingTimeout {
 
     /// Without a recent answer, the link may be of any length.
     pub fn of(&self, leader: MemberId, now: Instant) -> Duration {
-        let slowest = self.answers.get(&leader).and_then(|answers| answers.get(now));
+        let slowest = self.answers.get(&leader).and_then(|answers| answers.longest(now));
         let by_answers = slowest.map_or(self.election_timeout, |slowest| 3 * slowest);
-        let by_false_suspicions = 2 * self.false_suspicions.get(now).unwrap_or_default();
+        let by_false_suspicions = 2 * self.false_suspicions.longest(now).unwrap_or_default();
         self.shortest.max(by_answers).max(by_false_suspicions)
     }
 }

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_base::rt;
+use holdfast_base::rt::{self, RecentTimes};
 use parking_lot::Mutex;
 
 /// The longest wait is kept for one to two times this long.
-const WINDOW: Duration = Duration::from_secs(10);
+const PERIOD_S: u64 = 10;
 
 /// Cheap to clone; clones share the state.
 #[derive(Clone, Debug, Default)]
@@ -21,10 +21,7 @@ pub struct FsyncMonitor {
 #[derive(Debug, Default)]
 struct Inner {
     busy_since: Option<rt::Instant>,
-    /// Start of the window, and the longest wait in this window and the previous one.
-    window: Option<rt::Instant>,
-    longest: Duration,
-    longest_before: Duration,
+    waits: RecentTimes<PERIOD_S>,
 }
 
 impl FsyncMonitor {
@@ -36,9 +33,8 @@ impl FsyncMonitor {
     /// Called after a disk call.
     pub fn end(&self, now: rt::Instant) {
         let mut inner = self.inner.lock();
-        inner.roll_window(now);
         if let Some(since) = inner.busy_since.take() {
-            inner.longest = inner.longest.max(now - since);
+            inner.waits.record(now - since, now);
         }
     }
 
@@ -47,25 +43,10 @@ impl FsyncMonitor {
         self.inner.lock().busy_since.map_or(Duration::ZERO, |since| now - since)
     }
 
-    /// The longest wait in the last one to two windows, including the current one.
+    /// The longest recent wait, including the current one.
     pub fn recent_max(&self, now: rt::Instant) -> Duration {
         let waiting = self.current_wait(now);
-        let mut inner = self.inner.lock();
-        inner.roll_window(now);
-        inner.longest.max(inner.longest_before).max(waiting)
-    }
-}
-
-impl Inner {
-    fn roll_window(&mut self, now: rt::Instant) {
-        let started = *self.window.get_or_insert(now);
-        if now - started >= WINDOW {
-            // After two windows without a call, the previous value has expired too.
-            let is_recent = now - started < 2 * WINDOW;
-            let longest = std::mem::take(&mut self.longest);
-            self.longest_before = if is_recent { longest } else { Duration::ZERO };
-            self.window = Some(now);
-        }
+        self.inner.lock().waits.longest(now).unwrap_or_default().max(waiting)
     }
 }
 

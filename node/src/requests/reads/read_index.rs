@@ -223,7 +223,7 @@ async fn run_round(reads: &Reads, until: Deadline) -> Result<(), RequestError> {
 }
 
 /// A read index may include entries that are not committed (`raft/transport/early_commit.rs`). If they are late, one
-/// query finds out whether a lower index suffices. A further one could only return a higher index.
+/// query finds out whether a lower index suffices. If that query fails, the read waits for the first index.
 async fn wait_for_index(reads: &Reads, position: LogId) -> Result<(), RaftStopped> {
     let replica = reads.member.replica();
     let lowered = async {

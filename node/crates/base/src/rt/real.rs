@@ -73,13 +73,12 @@ where
     std::thread::Builder::new().name(name.to_owned()).spawn(run).map(|_detached| ())
 }
 
-/// Lets other threads go first, for good. For work inside [`spawn_thread`].
+/// Lets other threads go first. Of its effects, a further call undoes only the choice of cores. For work inside
+/// [`spawn_thread`].
 #[cfg(target_os = "linux")]
 pub fn lower_thread_priority(priority: ThreadPriority) {
     become_preemptible();
-    if priority >= ThreadPriority::Background {
-        leave_first_core();
-    }
+    choose_cores(priority);
     if priority >= ThreadPriority::IdleDisk {
         use_idle_disk_time();
     }
@@ -113,20 +112,22 @@ fn become_preemptible() {
     }
 }
 
-/// Keeps this thread off one of its cores. All members on a machine choose the same, so that it stays free.
+/// Keeps a background thread off one core. All members on a machine choose the same, so that it stays free.
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "the standard library has no call for it")]
-fn leave_first_core() {
+fn choose_cores(priority: ThreadPriority) {
     const BYTES: usize = size_of::<libc::cpu_set_t>();
     // SAFETY: zeros are the empty set, which outlives the calls, and all numbers of cores are within its size.
     unsafe {
         let mut cores: libc::cpu_set_t = std::mem::zeroed();
         // Those of the main thread, because the thread that started this one may have left a core already.
         let _stays_empty = libc::sched_getaffinity(libc::getpid(), BYTES, &raw mut cores);
-        if let Some(first) = (0..BYTES * 8).find(|core| libc::CPU_ISSET(*core, &cores)) {
+        if priority >= ThreadPriority::Background
+            && let Some(first) = (0..BYTES * 8).find(|core| libc::CPU_ISSET(*core, &cores))
+        {
             libc::CPU_CLR(first, &mut cores);
-            let _fails_without_a_core = libc::sched_setaffinity(0, BYTES, &raw const cores);
         }
+        let _fails_without_a_core = libc::sched_setaffinity(0, BYTES, &raw const cores);
     }
 }
 

@@ -137,7 +137,7 @@ impl VersionSearch<'_> {
             }
         }
         let note = match self.end {
-            Some(SearchEnd::BeyondLimit) => "there are earlier versions; --limit 0 shows all",
+            Some(SearchEnd::BeyondLimit) => "there are earlier versions; --limit 0 shows more",
             None if compact_revision == 0 => return Ok(None),
             None if self.is_missing && self.from.is_none() && self.before_revision > 1 => {
                 "no version of this key was found since the archive's newest base; --from searches earlier ones"

@@ -109,14 +109,25 @@ async fn only_long_reads_of_clients_have_a_low_priority() {
             pool.read(info(None, Duration::from_secs(60)), move |attempt| attempt.count_rows(rows).map(|()| policy()));
         assert_eq!(read.await.unwrap().unwrap(), expected, "{rows} rows");
     }
+}
+
+#[cfg(target_os = "linux")]
+#[expect(clippy::disallowed_methods, reason = "no file of the node")]
+#[tokio::test]
+async fn long_reads_leave_a_core_only_while_they_are_overloaded() {
     let cores = || {
         let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
         let mask = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed:")).unwrap();
         mask.chars().filter_map(|digit| digit.to_digit(16)).map(u32::count_ones).sum::<u32>()
     };
     let long = move |attempt: &ReadAttempt<'_>| attempt.count_rows(5000).map(|()| cores());
-    let its_cores = rt::reads().read(info(None, Duration::from_secs(60)), long).await.unwrap().unwrap();
-    assert_eq!(its_cores, (cores() - 1).max(1));
+    let pool = ClientPool::with_memory("test", 1, Some(rt::ThreadPriority::Background), MemoryShare::new(usize::MAX));
+    let its_cores = async || pool.read(info(None, Duration::from_secs(60)), long).await.unwrap().unwrap();
+    assert_eq!(its_cores().await, cores());
+    pool.overload(WHOLE);
+    assert_eq!(its_cores().await, (cores() - 1).max(1));
+    pool.end_overload();
+    assert_eq!(its_cores().await, cores());
 }
 
 #[test]

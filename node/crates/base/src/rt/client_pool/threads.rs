@@ -84,7 +84,7 @@ struct Shared {
     name: &'static str,
     /// For each [`Group`].
     threads_max: usize,
-    /// `None`: the normal one.
+    /// Of long reads that start under overload. Others have [`ThreadPriority::Low`]. `None`: all have the normal one.
     background_priority: Option<ThreadPriority>,
     state: Mutex<State>,
     /// By [`Group`]. Notified when a thread may find work.
@@ -209,6 +209,11 @@ impl ClientPool {
     pub(super) fn overload(&self, queue: usize) {
         self.shared.state.lock().queues.overload(queue, std::time::Duration::from_millis(100));
     }
+
+    #[cfg(test)]
+    pub(super) fn end_overload(&self) {
+        self.shared.state.lock().queues = Scheduler::default();
+    }
 }
 
 impl Drop for ClientPool {
@@ -271,9 +276,7 @@ impl Shared {
     }
 
     fn run_thread(self: Arc<Self>, group: Group) {
-        if let (Group::Background, Some(priority)) = (group, self.background_priority) {
-            rt::lower_thread_priority(priority);
-        }
+        let mut priority = None;
         let (clock, mut state) = (ThreadClock::current(), self.state.lock());
         state.threads[group as usize].is_waking = false;
         loop {
@@ -288,8 +291,12 @@ impl Shared {
                     state.threads[group as usize].busy.push(clock);
                     // It fails only for a group without threads.
                     let _cannot_fail = self.wake(&mut state, group);
+                    let wanted = self.priority_of(group, &state);
                     MutexGuard::unlocked(&mut state, || {
                         drop(ended);
+                        if let Some(wanted) = wanted.filter(|wanted| priority.replace(*wanted) != Some(*wanted)) {
+                            rt::lower_thread_priority(wanted);
+                        }
                         self.run(job);
                     });
                     state.threads[group as usize].set_idle(clock);
@@ -302,6 +309,13 @@ impl Shared {
                 }
             }
         }
+    }
+
+    /// A free core protects P0 from an overload. Without one, it would only make the long reads of members that share a
+    /// machine wait for each other.
+    fn priority_of(&self, group: Group, state: &State) -> Option<ThreadPriority> {
+        let lowest = self.background_priority.filter(|_| group == Group::Background)?;
+        Some(if state.queues.is_congested() { lowest } else { ThreadPriority::Low })
     }
 
     fn run(&self, mut job: Job) {
