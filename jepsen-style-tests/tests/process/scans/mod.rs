@@ -16,6 +16,7 @@ use futures::future::join_all;
 use holdfast_admin::prelude::*;
 use holdfast_client::proto::etcdserverpb::auth_client::AuthClient;
 use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
+use holdfast_client::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use holdfast_client::proto::etcdserverpb::request_op::Request as Op;
 use holdfast_client::proto::etcdserverpb::response_op::Response;
 use holdfast_client::proto::etcdserverpb::{
@@ -226,6 +227,12 @@ fn raw_client(cluster: &ProcessCluster) -> KvClient<Channel> {
     KvClient::new(Endpoint::from_shared(cluster.endpoint(0)).expect("a URL").connect_lazy())
 }
 
+/// Visits all keys of its range, which a count does not.
+fn oldest_key_from(from: String) -> RangeRequest {
+    let range = RangeRequest { key: from.into(), range_end: "key0".into(), limit: 1, ..RangeRequest::default() };
+    RangeRequest { sort_target: SortTarget::Mod.into(), sort_order: SortOrder::Ascend.into(), ..range }
+}
+
 fn ranges_and_put(range: RangeRequest, times: usize, key: String) -> TxnRequest {
     let put = Op::RequestPut(PutRequest { key: key.into(), ..PutRequest::default() });
     let ops = std::iter::repeat_n(Op::RequestRange(range), times).chain([put]);
@@ -279,9 +286,8 @@ async fn flood_of_writes_with_large_ranges_is_rejected_before_the_log() {
     fill(&cluster, 11_000).await;
     let (client, kv) = (cluster.client().with_timeout(WAIT_TIMEOUT), raw_client(&cluster));
     let write = async |key: String, from: usize, ranges: usize| {
-        let from = format!("key/{from:08}").into();
-        let count = RangeRequest { key: from, range_end: "key0".into(), count_only: true, ..RangeRequest::default() };
-        kv.clone().txn(ranges_and_put(count, ranges, key)).await.map(drop).map_err(|status| status.code())
+        let search = oldest_key_from(format!("key/{from:08}"));
+        kv.clone().txn(ranges_and_put(search, ranges, key)).await.map(drop).map_err(|status| status.code())
     };
     // A member hands out turns only after it has seen large ranges.
     assert_eq!(write("earlier".into(), 0, 1).await, Ok(()));
@@ -313,8 +319,7 @@ async fn write_with_a_small_range_or_without_permission_takes_no_turn() {
     let write = async |user: &str, from: &'static str, ranges: usize, timeout_s: u64| {
         let login = AuthenticateRequest { name: user.to_owned(), password: "password".to_owned() };
         let token = AuthClient::new(channel.clone()).authenticate(login).await.expect("a login").into_inner().token;
-        let count = RangeRequest { key: from.into(), range_end: "key0".into(), count_only: true, ..Default::default() };
-        let mut request = Request::new(ranges_and_put(count, ranges, "written".into()));
+        let mut request = Request::new(ranges_and_put(oldest_key_from(from.into()), ranges, "written".into()));
         request.metadata_mut().insert("token", token.parse().expect("a header"));
         request.set_timeout(Duration::from_secs(timeout_s));
         KvClient::new(channel.clone()).txn(request).await.map_or_else(|status| status.code(), |_| Code::Ok)
