@@ -311,8 +311,8 @@ impl Shared {
         }
     }
 
-    /// A free core protects P0 from an overload. Without one, it would only make the long reads of members that share a
-    /// machine wait for each other.
+    /// A free core protects P0 from an overload. At other times it would only make the long reads of members that
+    /// share a machine wait for each other.
     fn priority_of(&self, group: Group, state: &State) -> Option<ThreadPriority> {
         let lowest = self.background_priority.filter(|_| group == Group::Background)?;
         Some(if state.queues.is_congested() { lowest } else { ThreadPriority::Low })
