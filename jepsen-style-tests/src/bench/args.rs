@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand, value_parser};
+use clap::{Arg, Parser, Subcommand, value_parser};
 
 use crate::bench::cases::{CONNECTIONS_MAX, Through, workload_help};
 use crate::bench::target::BenchKind;
@@ -25,8 +25,7 @@ pub struct Cli {
 #[derive(Subcommand)]
 pub enum BenchCommand {
     /// Every feature through every interface, with and without TLS and users, at two sizes: the worst ratios first
-    #[command(mut_arg("seed", |seed| seed.default_value(rand::random::<u32>().to_string()).hide_default_value(true)))]
-    #[command(mut_arg("seed", |seed| seed.help("Seed of keys, values and request order [default: a random one]")))]
+    #[command(mut_arg("seed", random_by_default))]
     Features(super::features::FeatureArgs),
     /// What the archive, the scrub, idempotency keys or a large state cost clients: short runs with it and without
     Overhead(overhead::OverheadArgs),
@@ -119,6 +118,12 @@ pub struct BenchSetup {
     /// Write every run to this file, as JSON
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
+}
+
+fn random_by_default(seed: Arg) -> Arg {
+    seed.default_value(rand::random::<u32>().to_string())
+        .hide_default_value(true)
+        .help("Seed of keys, values and request order [default: a random one]")
 }
 
 pub fn parse_seconds(text: &str) -> Result<Duration, &'static str> {

@@ -112,6 +112,7 @@ fn run_scenario(mutant: ActiveMutant, seed: u64) -> Option<sim::ScenarioRun> {
         "snapshot-without-outcomes" | "reused-key-answered" => run!(overload::outcome_in_snapshot),
         "notice-before-sync" => run!(commits::early::unsynced_copy_does_not_count),
         "read-misses-early-commit" => run!(commits::early::read_index_covers_early_commits),
+        "restart-disowns-notice" => run!(commits::early::read_sees_an_early_commit_that_its_follower_has_lost),
         "minority-confirms-read" => run!(follower::follower_reads_of_five),
         "late-readers-share-round" => run!(follower::late_reader),
         "earlier-round-confirms-read" => run!(follower::overlapping_rounds),

@@ -131,15 +131,12 @@ impl Replica {
     /// read does not wait for their disks. `None` unless all of them answer.
     pub async fn without_unsynced(&self, position: LogId) -> Option<LogId> {
         let Claim { committed, voter_sets } = read_core(&self.raft, Claim::of).await??;
-        let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
-        let committed_at_most = async |(follower, notified): (u64, LogId)| {
-            let (_, saved) = self.query_term(follower, &voters).await?;
-            // A later leader may have truncated its log.
-            let index = saved.synced_index.filter(|_| saved.raft_term == notified.term)?;
-            Some(notified.min(LogId { index, ..notified }))
-        };
+        let voters: &BTreeSet<u64> = &voter_sets.iter().flatten().copied().collect();
         let notices = self.peers.sync_notices().sent_after(committed);
-        let early: Option<Vec<_>> = join_all(notices.into_iter().map(committed_at_most)).await.into_iter().collect();
+        let answers = notices
+            .into_iter()
+            .map(|(follower, sent)| async move { sent.committed_at_most(&self.query_term(follower, voters).await?.1) });
+        let early: Option<Vec<_>> = join_all(answers).await.into_iter().collect();
         Some(early?.into_iter().fold(committed, LogId::max).min(position))
     }
 
@@ -166,7 +163,8 @@ impl Replica {
     pub fn saved_position(&self) -> peer::SavedTermResponse {
         // Before the term, which is saved before any truncation.
         let synced = self.log.last_synced().max(self.log.purged()).unwrap_or_default();
-        peer::SavedTermResponse { raft_term: self.saved_term(), synced_index: Some(synced.index) }
+        let process_id = self.peers.process_id();
+        peer::SavedTermResponse { raft_term: self.saved_term(), synced_index: Some(synced.index), process_id }
     }
 
     /// This member has granted no vote and acknowledged no entry in a later term.

@@ -11,11 +11,13 @@
 //! the follower applies the leader's own rule to that and to its acknowledgements: [`early_commit`].
 //!
 //! The leader's commit index then lacks writes that were answered. So a read index must also cover every notice
-//! ([`SyncNotices::newest_sent`]), unless its receiver reports that it has not synced those entries.
+//! ([`SyncNotices::newest_sent`]), unless the process that received it reports that it has not synced those entries.
 //! `node/tests/log_repair` checks these rules.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
@@ -28,13 +30,14 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::{RaftState, ServerState};
 use parking_lot::Mutex;
 
+use super::flow::Flow;
 use super::peers::PeerPool;
 use crate::raft::election::leadership::{is_quorum, read_core};
 use crate::raft::types::{OpenraftVote, StoredMembership, TypeConfig};
 use crate::raft::{GateMode, Raft, Replica, convert};
 
 /// Reads wait for the commit of every notice. So a follower gets none while its link has a longer backlog than this.
-pub(super) const BACKLOG_BYTES_MAX: u64 = 256 * 1024;
+const BACKLOG_BYTES_MAX: u64 = 256 * 1024;
 /// A follower with a slower recent sync requests no notices.
 const SYNC_TIME_MAX: Duration = Duration::from_millis(100);
 
@@ -70,13 +73,43 @@ fn partners(leader: u64, committed: &StoredMembership, newest: &StoredMembership
     newest.voter_ids().filter(|voter| *voter != leader && is_quorum(&[leader, *voter], voter_sets)).collect()
 }
 
+/// The notices that one follower was sent in one term.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct SentNotices {
+    newest: LogId,
+    /// The follower's process that was sent the last one.
+    process_id: u64,
+    /// At least the newest one that any other of its processes was sent.
+    newest_to_others: LogId,
+}
+
+impl SentNotices {
+    fn record(&mut self, process_id: u64, last: LogId) {
+        if process_id != self.process_id {
+            (self.process_id, self.newest_to_others) = (process_id, self.newest);
+        }
+        self.newest = self.newest.max(last);
+    }
+
+    /// The follower that gave this answer has committed no later entry by itself. `None` if that is not known.
+    ///
+    /// Its log proves nothing about the notices to another process: it may have started from an older copy of its disk,
+    /// which the leader cannot detect if the acknowledgements were lost.
+    pub fn committed_at_most(&self, saved: &peer::SavedTermResponse) -> Option<LogId> {
+        let is_receiver = saved.process_id == self.process_id || mutant_active!(RestartDisownsNotice);
+        // A later leader may have truncated its log.
+        let index = saved.synced_index.filter(|_| is_receiver && saved.raft_term == self.newest.term)?;
+        Some(self.newest.min(LogId { index, ..self.newest }).max(self.newest_to_others))
+    }
+}
+
 /// The leader's side.
 pub(crate) struct SyncNotices {
     synced: rt::watch::Sender<Synced>,
     /// Locked by the one caller that updates `synced`.
     updating: tokio::sync::Mutex<()>,
     /// To each follower, in the last term with notices.
-    sent: Mutex<BTreeMap<u64, LogId>>,
+    sent: Mutex<BTreeMap<u64, SentNotices>>,
 }
 
 impl Default for SyncNotices {
@@ -89,24 +122,20 @@ impl Default for SyncNotices {
 impl SyncNotices {
     /// A follower may have committed the entries up to this one. They may also never be committed.
     pub fn newest_sent(&self) -> LogId {
-        let newest = self.sent.lock().values().max().copied();
+        let newest = self.sent.lock().values().map(|sent| sent.newest).max();
         newest.filter(|_| !mutant_active!(ReadMissesEarlyCommit)).unwrap_or_default()
     }
 
-    /// The followers that may have committed entries after `committed`, each with its newest notice.
-    pub fn sent_after(&self, committed: LogId) -> Vec<(u64, LogId)> {
-        self.sent
-            .lock()
-            .iter()
-            .map(|(follower, last)| (*follower, *last))
-            .filter(|(_, last)| *last > committed)
-            .collect()
+    /// The followers that may have committed entries after `committed`.
+    pub fn sent_after(&self, committed: LogId) -> Vec<(u64, SentNotices)> {
+        let sent = self.sent.lock();
+        sent.iter().filter(|(_, sent)| sent.newest > committed).map(|(follower, sent)| (*follower, *sent)).collect()
     }
 
-    fn record_sent(&self, follower: u64, last: LogId) {
+    fn record_sent(&self, follower: u64, process_id: u64, last: LogId) {
         let mut sent = self.sent.lock();
-        sent.retain(|_, earlier| earlier.term >= last.term);
-        sent.entry(follower).and_modify(|newest| *newest = last.max(*newest)).or_insert(last);
+        sent.retain(|_, earlier| earlier.newest.term >= last.term);
+        sent.entry(follower).or_default().record(process_id, last);
     }
 
     /// The newest entry up to `sent` of which `follower` may get a notice.
@@ -146,12 +175,13 @@ impl Replica {
     }
 }
 
-/// Adds notices to the appends for `follower`, while `may_notify`. They get no response.
+/// Adds notices to the appends for `follower`, once a response has set `process_id`. Notices get no response.
 pub(super) fn with_notices(
     appends: impl Stream<Item = peer::AppendRequest> + Send,
     peers: PeerPool,
     follower: u64,
-    may_notify: impl Fn() -> bool + Send,
+    process_id: Arc<AtomicU64>,
+    flow: Flow,
 ) -> impl Stream<Item = peer::AppendRequest> + Send {
     async_stream::stream! {
         let (mut appends, notices) = (pin!(appends), peers.sync_notices());
@@ -171,10 +201,13 @@ pub(super) fn with_notices(
                 reported = append.leader_commit.map_or(reported, |commit| reported.max(commit.into()));
                 yield append;
             }
-            if let Some(last) = notices.synced_for(follower, sent).filter(|last| *last > reported && may_notify()) {
+            if let Some(last) = notices.synced_for(follower, sent).filter(|last| *last > reported)
+                && let process_id @ 1.. = process_id.load(Ordering::Relaxed)
+                && flow.unanswered_bytes() <= BACKLOG_BYTES_MAX
+            {
                 reported = last;
                 // Before the follower can answer a client.
-                notices.record_sent(follower, last);
+                notices.record_sent(follower, process_id, last);
                 yield peer::AppendRequest { leader_synced: Some(last.into()), ..notice.clone() };
             }
         }
@@ -248,6 +281,20 @@ mod tests {
         let voter_sets = voter_sets.iter().map(|voters| BTreeSet::from_iter(voters.iter().copied())).collect();
         let log_id = convert::raft_log_id(LogId { term: 1, index });
         StoredMembership::new(Some(log_id), Membership::new_with_defaults(voter_sets, 1..=6))
+    }
+
+    #[test]
+    fn process_answers_only_for_its_own_notices() {
+        let (at, mut sent) = (|index| LogId { term: 2, index }, SentNotices::default());
+        let answer =
+            |process_id, index| peer::SavedTermResponse { raft_term: 2, synced_index: Some(index), process_id };
+        sent.record(1, at(5));
+        assert_eq!([3, 9].map(|synced| sent.committed_at_most(&answer(1, synced))), [Some(at(3)), Some(at(5))]);
+        assert_eq!(sent.committed_at_most(&peer::SavedTermResponse { raft_term: 3, ..answer(1, 3) }), None);
+        assert_eq!(sent.committed_at_most(&answer(2, 3)), None);
+        sent.record(2, at(4));
+        sent.record(2, at(8));
+        assert_eq!([3, 6].map(|synced| sent.committed_at_most(&answer(2, synced))), [Some(at(5)), Some(at(6))]);
     }
 
     #[test]

@@ -32,7 +32,7 @@ use tonic::{Response, Status};
 
 use super::append_stream::{before_unreadable, read_ahead, while_log_is_kept, with_answer_timeouts};
 use super::commit_piggyback::{HOLD_MAX, piggyback_commits};
-use super::early_commit::{BACKLOG_BYTES_MAX, with_notices};
+use super::early_commit::with_notices;
 use super::flow::Flows;
 use super::peers::{PeerPool, Purpose};
 use super::reachability::PeerReachability;
@@ -288,10 +288,9 @@ impl PeerConnection {
                 message
             }
         });
-        let takes_notices = Arc::new(AtomicBool::new(false));
-        let (may_notify, backlog) = (Arc::clone(&takes_notices), flow.clone());
-        let may_notify = move || may_notify.load(Ordering::Relaxed) && backlog.unanswered_bytes() <= BACKLOG_BYTES_MAX;
-        let requests = flow.clone().close_after(with_notices(requests, self.peers.clone(), self.target, may_notify));
+        let process_id = Arc::new(AtomicU64::new(0));
+        let requests = with_notices(requests, self.peers.clone(), self.target, Arc::clone(&process_id), flow.clone());
+        let requests = flow.clone().close_after(requests);
         let mut client = self.client(Purpose::Append)?;
         // Members of other clusters open the stream too, and only reject the requests.
         let deadline = flow.answer_timeout();
@@ -317,7 +316,7 @@ impl PeerConnection {
             let answer = answer.inspect_err(|status| *failed.lock() = Some(status.clone()))?;
             peers.acknowledged().record_response(target, term.load(Ordering::Relaxed), None, &answer)?;
             peers.follower_backlog().record(target, Duration::from_micros(answer.apply_wait_us));
-            takes_notices.store(answer.takes_notices, Ordering::Relaxed);
+            process_id.store(answer.process_id, Ordering::Relaxed);
             Ok::<_, Status>(answer)
         });
         let answers = with_answer_timeouts(answers, flow, self.target);

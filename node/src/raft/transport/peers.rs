@@ -66,6 +66,7 @@ struct Inner {
     cluster: ClusterId,
     member_id: MemberId,
     role: MemberRole,
+    process_id: u64,
     dialer: Dialer,
     channels: Mutex<BTreeMap<(String, Purpose), net::Channel>>,
     /// Replication reads them before each attempt, because openraft keeps a connection when only addresses change.
@@ -95,6 +96,7 @@ impl PeerPool {
             cluster,
             member_id,
             role,
+            process_id: rt::random_u64().max(1),
             dialer,
             channels: Mutex::default(),
             urls: Mutex::default(),
@@ -127,6 +129,11 @@ impl PeerPool {
 
     pub fn member_id(&self) -> MemberId {
         self.inner.member_id
+    }
+
+    /// Random, new at each start of this member, and never 0.
+    pub(crate) fn process_id(&self) -> u64 {
+        self.inner.process_id
     }
 
     /// This member's own, from its settings. The membership may not have it yet.

@@ -174,7 +174,7 @@ impl RaftApi for RaftService {
         request: Request<Streaming<peer::AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         self.entry_gate.check_open()?;
-        let data_dir_id = self.data_dir_id();
+        let (data_dir_id, process_id) = (self.data_dir_id(), self.peers.process_id());
         let early_commits = EarlyCommits::new();
         let (rejection_sender, rejection) = tokio::sync::oneshot::channel();
         let mut rejected = Some(rejection_sender);
@@ -217,7 +217,7 @@ impl RaftApi for RaftService {
                     early_commits.record_acknowledgement(convert::log_id(matched));
                 }
                 let response = convert::append_result_to_wire(&result);
-                Ok(peer::AppendResponse { data_dir_id, apply_wait_us, takes_notices: true, ..response })
+                Ok(peer::AppendResponse { data_dir_id, apply_wait_us, process_id, ..response })
             }
         });
         let last = futures::stream::once(rejection).filter_map(|reason| futures::future::ready(reason.ok().map(Err)));

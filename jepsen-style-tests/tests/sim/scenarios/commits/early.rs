@@ -11,6 +11,7 @@ use holdfast_node::member::Deadline;
 use holdfast_node::net;
 use holdfast_node::raft::GateMode;
 use holdfast_proto::etcdserverpb::DeleteRangeRequest;
+use madsim::net::NetSim;
 use madsim::time::sleep;
 
 use crate::scenarios::basic::{Acked, put_many, read};
@@ -107,6 +108,40 @@ async fn reads_do_not_wait_for_entries_that_no_follower_has_synced(trace: Trace)
     assert_eq!(join_all([leader, followers[0], followers[1]].map(barrier)).await, [Some(true); 3]);
 }
 
+/// The follower answers a put, and starts again from an older copy of its disk. Its acknowledgement is lost, so the
+/// leader cannot detect that copy.
+pub async fn read_sees_an_early_commit_that_its_follower_has_lost(trace: Trace) {
+    let Setup { cluster, leader, followers } = start(trace, THREE).await;
+    let (writer, status) = (followers[0], || cluster.server(leader).expect("it runs").member().replica().status());
+    let set_stalled = |node, is_stalled| nemesis::set_disk_stalled(cluster.machine_id(node), is_stalled);
+    let (before, old_copy) = (status(), cluster.disk(writer).copy(rt::random_u64()));
+    set_stalled(followers[1], true);
+    let lose_acknowledgement = async {
+        wait_for(&cluster, "the proposal", |_| status().last_log_index > before.last_log_index).await;
+        NetSim::current().clog_link(cluster.machine_id(writer), cluster.machine_id(leader));
+    };
+    futures::join!(put(&cluster, writer, "early", &[], TIMEOUT), lose_acknowledgement).0.expect("a put");
+
+    cluster.isolate(writer);
+    cluster.kill(writer);
+    // The copy has the locks of the process that ran when it was made.
+    old_copy.kill();
+    cluster.replace_disk(writer, old_copy);
+    cluster.restart(writer);
+    // Until the leader has closed the stream with the acknowledgement, and before it gives up on its quorum.
+    sleep(Duration::from_millis(2300)).await;
+    assert!(cluster.server(writer).is_some(), "it has started");
+    set_stalled(writer, true);
+    cluster.reconnect(writer);
+    let recover = async {
+        sleep(6 * ROUND_TRIP).await;
+        assert_eq!((status().term, status().committed_index), (before.term, before.committed_index));
+        set_stalled(writer, false);
+    };
+    let (value, ()) = futures::join!(read(&cluster, leader, "early".into()), recover);
+    assert!(value.expect("an answer").is_some(), "the read has missed the put");
+}
+
 /// The next leader's log ends before the read index.
 async fn read_ends_if_its_index_is_never_committed(trace: Trace) {
     let Setup { cluster, leader, followers } = start(trace, THREE).await;
@@ -165,6 +200,7 @@ fn early_commits_under_many_seeds() {
     under_many_seeds(unsynced_copy_does_not_count);
     under_many_seeds(read_index_covers_early_commits);
     under_many_seeds(reads_do_not_wait_for_entries_that_no_follower_has_synced);
+    under_many_seeds(read_sees_an_early_commit_that_its_follower_has_lost);
     under_many_seeds(read_ends_if_its_index_is_never_committed);
     under_many_seeds(reads_do_not_wait_for_a_follower_without_space);
 }

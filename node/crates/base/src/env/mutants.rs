@@ -172,6 +172,8 @@ mutants! {
         "a follower answers reads without a read index from the leader" "linearizability"
     ReadMissesEarlyCommit "read-misses-early-commit"
         "a read index lacks entries that a follower has committed before the leader" "scenario"
+    RestartDisownsNotice "restart-disowns-notice"
+        "a read index lacks an early commit that the follower no longer has after a restart" "scenario"
     MinorityConfirmsRead "minority-confirms-read"
         "a follower's request for a read index confirms a leader with which it is no quorum" "scenario"
     LateReadersShareRound "late-readers-share-round"

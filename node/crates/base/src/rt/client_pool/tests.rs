@@ -121,7 +121,7 @@ async fn long_reads_leave_a_core_only_while_they_are_overloaded() {
         mask.chars().filter_map(|digit| digit.to_digit(16)).map(u32::count_ones).sum::<u32>()
     };
     let long = move |attempt: &ReadAttempt<'_>| attempt.count_rows(5000).map(|()| cores());
-    let pool = ClientPool::with_memory("test", 1, Some(rt::ThreadPriority::Background), MemoryShare::new(usize::MAX));
+    let pool = super::threads::pool_of_reads();
     let its_cores = async || pool.read(info(None, Duration::from_secs(60)), long).await.unwrap().unwrap();
     assert_eq!(its_cores().await, cores());
     pool.overload(WHOLE);

@@ -23,10 +23,7 @@ const PASSWORD_THREADS: usize = 2;
 /// Each needs several times the size of its message in memory.
 const LONG_CONVERSION_THREADS_MAX: usize = 4;
 
-static READS: LazyLock<ClientPool> = LazyLock::new(|| {
-    let memory = response_memory(ResponseKind::LongRead);
-    ClientPool::with_memory("reads", threads_max(), Some(ThreadPriority::Background), memory)
-});
+static READS: LazyLock<ClientPool> = LazyLock::new(pool_of_reads);
 static ESSENTIAL_READS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("reads-p0", 1));
 static LOOKUPS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("lookups", LOOKUP_THREADS));
 static PASSWORDS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("passwords", PASSWORD_THREADS));
@@ -36,6 +33,11 @@ static LONG_CONVERSIONS: LazyLock<ClientPool> =
 
 fn threads_max() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1))
+}
+
+pub(super) fn pool_of_reads() -> ClientPool {
+    let memory = response_memory(ResponseKind::LongRead);
+    ClientPool::with_memory("reads", threads_max(), Some(ThreadPriority::Background), memory)
 }
 
 /// For reads of many rows.
