@@ -102,7 +102,7 @@ impl PingDemand {
 }
 
 /// Keeps the pings of an endpoint going.
-struct Waiter<'a>(&'a PingDemand);
+pub(crate) struct Waiter<'a>(&'a PingDemand);
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
@@ -141,9 +141,14 @@ impl ClientCore {
             }
             self.ping_now(slot);
         }
-        self.demand_pings(slot, |demand| demand.waiters += 1);
-        let _waiter = Waiter(&slot.pings);
+        let _waiter = self.keep_pinging(slot);
         should_leave.await;
+    }
+
+    /// Has `slot` pinged regularly until the result is dropped.
+    pub(crate) fn keep_pinging<'a>(self: &Arc<Self>, slot: &'a Arc<Endpoint>) -> Waiter<'a> {
+        self.demand_pings(slot, |demand| demand.waiters += 1);
+        Waiter(&slot.pings)
     }
 
     /// Checks `slot` in the background.

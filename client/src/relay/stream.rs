@@ -118,6 +118,8 @@ impl Upstream {
     /// # Errors
     /// As for [`Caller::open`].
     pub async fn next(&mut self, expect: Expect) -> Result<Option<Bytes>, Status> {
+        // Also while no answer is late: a member that is cut off answers at once, with old data.
+        let _waiter = (expect == Expect::Answer).then(|| self.core.keep_pinging(&self.slot));
         let received = wait_at(&self.core, &self.slot, expect, self.responses.message()).await;
         received.map_err(|failure| self.record_failure(failure))
     }

@@ -181,6 +181,31 @@ async fn idle_watch_survives_outages(trace: Trace) {
     .await;
 }
 
+/// A follower that is cut off from the others answers each progress request at once, with an old revision.
+async fn watch_leaves_a_member_that_reports_old_progress(trace: Trace) {
+    run(trace, async |cluster, agent| {
+        let mut watcher = Watcher::open(agent).await;
+        watcher.create(0, 0).await;
+        // Several times, because one slow answer would start the pings too.
+        for _ in 0..5 {
+            let endpoint = agent.last_endpoint(WATCH).expect("the watch is open");
+            let serving = cluster.client_urls().iter().position(|url| *url == endpoint).expect("a member");
+            if cluster.wait_leader(None).await == serving {
+                cluster.move_leader(serving, (serving + 1) % cluster.len()).await.expect("another leader");
+            }
+            watcher.catch_up(write(agent).await).await;
+
+            cluster.isolate(serving);
+            let begun = Instant::now();
+            watcher.catch_up(write(agent).await).await;
+            assert!(begun.elapsed() < CALL_TIMEOUT / 2, "the watch has moved after {:?}", begun.elapsed());
+            cluster.reconnect(serving);
+            watcher.read_for(CALL_TIMEOUT).await;
+        }
+    })
+    .await;
+}
+
 /// An application creates many watches, and reads nothing. The agent must leave their events at the member, and serve
 /// other applications.
 async fn slow_watcher(trace: Trace) {
@@ -218,6 +243,11 @@ fn watches_survive_outages_under_many_seeds() {
 #[test]
 fn idle_watch_survives_outages_under_many_seeds() {
     under_many_seeds(idle_watch_survives_outages);
+}
+
+#[test]
+fn old_progress_under_many_seeds() {
+    under_many_seeds(watch_leaves_a_member_that_reports_old_progress);
 }
 
 #[test]
