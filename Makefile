@@ -94,7 +94,7 @@ fix: deps ## fix formatting and lints automatically, and update the chart's copi
 	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt --all
 
-check: ## formatting, lints, tidy rules, links in comments, licenses
+check: ## formatting, lints, tidy rules, licenses
 	@.ci/deps --check
 	cargo fmt --all --check
 	shellcheck $(shell_scripts)
@@ -107,17 +107,16 @@ check: ## formatting, lints, tidy rules, links in comments, licenses
 	cargo clippy --workspace --all-targets -- -D warnings
 	@# In the workspace, the server turns on features that an application's build lacks.
 	cargo clippy -p holdfast-client --no-default-features -- -D warnings
-	RUSTDOCFLAGS="-D rustdoc::broken_intra_doc_links" cargo doc --workspace --no-deps --document-private-items
 	cargo test --workspace --test tidy
 
 test: test-deps ## the tests to run before a commit; TEST=name runs only matching ones, of all suites
 	@.ci/test short $(TEST)
 
-test-long: test-deps ## the other tests of CI: processes under faults, scenarios and more seeds of the simulator
+test-long: test-deps ## the other tests of CI: processes under faults, and the simulator's scenarios
 	@jepsen-style-tests/compat/peers.sh 3.5
 	@.ci/test long
 
-test-slow: test-deps ## the tests that load the machine or wait for long; they run every night
+test-slow: test-deps ## the tests that load the machine or wait for long, and the probes; they run every night
 	@.ci/test slow
 
 # The result is committed, so that a build of the server needs no Node.js.
@@ -243,7 +242,7 @@ stability: deps peers ## count needless elections with busy cores, CPU quotas, s
 	target/release/jepsen stability $(JEPSEN)
 
 ##@ Documents
-.PHONY: docs examples reference site
+.PHONY: docs examples reference site rustdoc
 
 docs: examples ## run the commands and the programs of README.md and docs/ against a cluster
 	BIN=$(bins) jepsen-style-tests/compat/docs.py
@@ -257,6 +256,9 @@ reference: test-deps ## rewrite the pages of docs/reference that are generated f
 
 site: ## build the documents into target/site, and check their links; needs mdBook
 	@.ci/site.py
+
+rustdoc: deps ## build the documents of the crates into target/doc, and check the links in comments
+	RUSTDOCFLAGS="-D rustdoc::broken_intra_doc_links" cargo doc --workspace --no-deps --document-private-items
 
 ##@ Release
 .PHONY: pgo dist image release fixture semver upgrade-test cross-test macos-check install-test helm-test

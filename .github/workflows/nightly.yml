@@ -23,6 +23,7 @@ jobs:
           - { name: fuzz, run: make fuzz MINUTES=20 }
           - { name: soak, run: make soak }
           - { name: upgrade, run: make upgrade-test }
+          - { name: rustdoc, run: make rustdoc }
           - { name: advisories, run: .ci/deps --check && cargo deny check advisories }
     steps:
       - uses: actions/checkout@v7

@@ -16,7 +16,7 @@ fn missing_paths() -> Vec<&'static str> {
 
 /// The seeds of a commit may miss a path by chance, so further campaigns look for the missing ones.
 #[test]
-#[ignore = "follows the other tests: make test-long"]
+#[ignore = "follows the other tests: make test-slow"]
 fn every_probe_is_reached() {
     for seed in (seeds().end..seeds().end + MORE_SEEDS_MAX).take_while(|_| !missing_paths().is_empty()) {
         let violations = sim::campaign(&plan_of(seed), kind_of(seed), ActiveMutant::default()).violations;
