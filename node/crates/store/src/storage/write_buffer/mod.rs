@@ -129,6 +129,12 @@ struct FrozenMemtable {
     progress: Mutex<FlushProgress>,
 }
 
+impl FrozenMemtable {
+    fn is_waiting(&self) -> bool {
+        self.progress.try_lock().is_some_and(|progress| *progress == FlushProgress::NotStarted)
+    }
+}
+
 #[derive(Debug, PartialEq, Eq)]
 enum FlushProgress {
     NotStarted,
@@ -334,7 +340,10 @@ impl Engine for BufferedEngine {
 
     fn usage(&self) -> Result<Usage, EngineError> {
         let below = self.buffer.below.usage()?;
-        let buffered = self.buffer.memtables.read().bytes() as u64;
+        let memtables = self.buffer.memtables.read();
+        // Once its flush has begun, the engine below counts its rows. Counted twice, they could raise the alarm.
+        let frozen = memtables.frozen.as_ref().filter(|frozen| frozen.is_waiting());
+        let buffered = (memtables.active.bytes() + frozen.map_or(0, |frozen| frozen.table.bytes())) as u64;
         Ok(Usage { total_bytes: below.total_bytes + buffered, live_bytes: below.live_bytes + buffered })
     }
 

@@ -335,6 +335,17 @@ fn writers_of_a_full_memtable_wait_for_one_flush() {
     assert_eq!((flushes(&engine), engine.buffer.active().last_batch()), (1, 8));
 }
 
+#[test]
+fn rows_of_a_running_flush_count_once() {
+    let engine = with_stalled_flusher();
+    let (buffer, frozen) = (&engine.buffer, engine.buffer.frozen().unwrap());
+    let buffered = || engine.usage().unwrap().total_bytes - buffer.below.usage().unwrap().total_bytes;
+    assert_eq!(buffered(), (buffer.active().bytes() + frozen.table.bytes()) as u64);
+    let _flushing = frozen.progress.lock();
+    buffer.below.write(frozen.table.to_batch()).unwrap();
+    assert_eq!(buffered(), buffer.active().bytes() as u64);
+}
+
 /// A checkpoint may start the next flush before a waiting writer wakes up.
 #[test]
 fn late_waiter_neither_waits_for_the_next_flush_nor_removes_its_memtable() {
